@@ -25,6 +25,7 @@ use varve_net::peers::{PeerError, Peers};
 use varve_partition::shard::HostFuture;
 use varve_protocol::condition::Condition;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::Actor;
 use varve_protocol::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreatableTopicResult,
 };
@@ -228,11 +229,13 @@ impl Forwarder {
     async fn create(
         &self,
         topics: Vec<NewTopic>,
+        caused_by: Actor,
     ) -> Result<Vec<Result<CreatedTopic, TopicError>>, ChangeError> {
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         let topics = topics.into_iter().map(creatable).collect();
         let request = CreateTopicsRequest { topics, ..CreateTopicsRequest::default() };
         let request = own_request(&request).ok_or(ChangeError::NotController)?;
+        let request = ForwardRequest { caused_by, ..request };
         let forwarded =
             self.forward_to_controller(&request).await.map_err(|_| ChangeError::NotController)?;
         let response =
@@ -263,8 +266,9 @@ impl ControllerGateway for Forwarder {
     fn create_topics(
         &self,
         topics: Vec<NewTopic>,
+        caused_by: Actor,
     ) -> HostFuture<'_, Result<Vec<Result<CreatedTopic, TopicError>>, ChangeError>> {
-        Box::pin(self.create(topics))
+        Box::pin(self.create(topics, caused_by))
     }
 
     fn allocate_producer_ids(&self) -> HostFuture<'_, Result<ProducerIdBlock, ChangeError>> {

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use crate::codec::message;
+use crate::history::Actor;
 
 message! {
     /// Forwards a client's request to the controller.
@@ -24,6 +25,8 @@ message! {
         1 => acl_mode: i8 = 0, 0..;
         // The request is from a console user. The receiver treats it like one of its own clients.
         2 => is_from_console: bool = false, 0..;
+        // The client that has caused a request of the broker, for the history. It grants and denies nothing.
+        3 => caused_by: Actor = Actor::default(), 0..;
     }
 }
 

@@ -260,6 +260,10 @@ fn messages_between_brokers_return() {
         is_from_console: true,
         roles: vec!["analysts".to_owned()],
         acl_mode: 2,
+        caused_by: crate::history::Actor {
+            principal: "User:app".to_owned(),
+            address: "::1".to_owned(),
+        },
         frame: Bytes::from_static(b"request"),
     });
     check(ForwardResponse {

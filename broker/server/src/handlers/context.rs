@@ -91,6 +91,9 @@ impl RequestContext {
     /// The client, as the history names it.
     pub(crate) fn actor(&self) -> Actor {
         let caller = &self.gate.caller;
+        if let Some(client) = &caller.caused_by {
+            return Actor::clone(client);
+        }
         let principal = caller.principal.as_str();
         Actor {
             principal: principal[..principal.floor_char_boundary(PRINCIPAL_BYTES_MAX)].to_owned(),

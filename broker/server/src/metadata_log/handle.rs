@@ -344,7 +344,9 @@ impl MetadataHandle {
         validate_only: bool,
     ) -> Result<Vec<Result<CreatedTopic, TopicError>>, ChangeError> {
         if let Some(gateway) = self.gateway().filter(|_| !validate_only) {
-            return gateway.create_topics(topics).await;
+            return gateway
+                .create_topics(topics, self.actor.as_deref().cloned().unwrap_or_default())
+                .await;
         }
         self.submit(CreateTopics { topics, validate_only }).await
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use varve_budget::Owner;
 use varve_metadata::{Decision, MetadataImage, Requester};
 use varve_protocol::acl::{ADMINISTRATORS, ANONYMOUS, Operation, Resource, USER_PREFIX};
+use varve_protocol::history::Actor;
 use varve_protocol::messages::ForwardRequest;
 use varve_protocol::messages::describe_activity::IncidentKind;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
@@ -55,6 +56,8 @@ pub(crate) struct Caller {
     mode_min: AclMode,
     /// `None` for a forwarded request, which the limits of another broker have admitted.
     pub(crate) tenant: Option<Arc<Tenant>>,
+    /// The client for which another broker sends a request of its own.
+    pub(crate) caused_by: Option<Arc<Actor>>,
 }
 
 impl Caller {
@@ -67,6 +70,7 @@ impl Caller {
             security,
             principal,
             roles: Vec::new(),
+            caused_by: None,
             host,
             listener,
             mode_min: AclMode::Off,
@@ -118,7 +122,9 @@ impl Caller {
             .into_iter()
             .find(|mode| *mode as i8 == request.acl_mode);
         let mode_min = theirs.unwrap_or(AclMode::Enforce);
-        Self { principal, roles: request.roles.clone(), mode_min, tenant: None, ..own }
+        let has_cause = request.peer_host.is_empty() && !request.caused_by.principal.is_empty();
+        let caused_by = has_cause.then(|| Arc::new(request.caused_by.clone()));
+        Self { principal, roles: request.roles.clone(), mode_min, tenant: None, caused_by, ..own }
     }
 
     /// Whom the state and the work of its requests are charged to.

@@ -8,6 +8,8 @@ use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::connection::offset_fetch_request;
 use varve_harness::peers;
 use varve_protocol::ErrorCode;
+use varve_protocol::messages::MetadataRequest;
+use varve_protocol::messages::metadata::MetadataRequestTopic;
 
 use super::{connect_to, create, order, order_json, produce_all, read_from, start, try_order};
 
@@ -71,6 +73,21 @@ fn a_topic_returns_although_clients_have_created_it_again() {
     assert!(order(&cluster, &["undo", "--topic", TOPIC, "--replace"]).contains("already undone"));
     order(&cluster, &["undo", "2", "--as", "newer"]);
     wait_for_records(&cluster, "newer", 3);
+}
+
+/// The client that creates a deleted topic again is the one to stop.
+#[test]
+fn the_history_names_the_client_that_creates_a_topic_by_using_it() {
+    let cluster = start(TOPIC, 3, &[]);
+    for broker in 1..=3 {
+        let name = Some(format!("used-{broker}"));
+        let topics = Some(vec![MetadataRequestTopic { name, ..Default::default() }]);
+        let request =
+            MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() };
+        connect_to(&cluster, broker).call(4, &request).unwrap();
+        let history = order(&cluster, &["history", "--topic", &format!("used-{broker}")]);
+        assert!(history.contains("User:ANONYMOUS  127.0.0.1"), "{history}");
+    }
 }
 
 /// Regression: the undo turned compaction on without the question that the same change gets.

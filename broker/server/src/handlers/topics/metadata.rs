@@ -246,7 +246,8 @@ async fn create_missing(
         }
         name => NewTopic::named(name),
     };
-    match metadata.create_topics(missing.iter().map(new_topic).collect(), false).await {
+    let acting = metadata.acting_for(context.actor());
+    match acting.create_topics(missing.iter().map(new_topic).collect(), false).await {
         Ok(results) => {
             for (name, result) in missing.into_iter().zip(results) {
                 match result {
