@@ -24,6 +24,8 @@ use crate::planning::Planning;
 const OPERATIONS_MAX: usize = 20_000;
 /// Their size in a snapshot.
 const HISTORY_BYTES_MAX: usize = 16 << 20;
+/// The settings of all deleted topics. That allows 400 bytes for each operation.
+const DELETED_SETTING_BYTES_MAX: usize = 8 << 20;
 /// The operations that keep records of one topic, apart from those of the whole cluster. Routine ones
 /// have the same limit for themselves.
 const TOPIC_OPERATIONS_MAX: usize = 32;
@@ -170,6 +172,9 @@ impl Planning<'_> {
         for id in choose_excess_topics(self.image, self.settings.limits.partitions_max) {
             self.drop_operation(id, &DropReason::PartitionLimit);
         }
+        for id in choose_excess_settings(self.image) {
+            self.drop_operation(id, &DropReason::HistoryFull);
+        }
         self.remove_operations(choose_excess(self.image), &DropReason::HistoryFull);
     }
 
@@ -294,6 +299,18 @@ fn choose_excess_topics(image: &MetadataImage, partitions_max: usize) -> Vec<Ope
         Some((&**operation, image.topic_deleted_by(operation)?.partitions.len()))
     });
     beyond_fair_shares(deletions, partitions_max.saturating_sub(image.partition_count()))
+}
+
+/// The deletions whose topics exceed the limit for their settings. There is then room for a tenth more.
+fn choose_excess_settings(image: &MetadataImage) -> Vec<OperationId> {
+    if image.deleted_setting_bytes() <= DELETED_SETTING_BYTES_MAX {
+        return Vec::new();
+    }
+    let deletions = image.history().kept().rev().filter_map(|operation| {
+        let bytes = image.topic_deleted_by(operation)?.setting_bytes();
+        (bytes > 0).then_some((&**operation, bytes))
+    });
+    beyond_fair_shares(deletions, DELETED_SETTING_BYTES_MAX / 10 * 9)
 }
 
 /// The operations that do not fit into `room`, oldest first. They come with their weights, the most

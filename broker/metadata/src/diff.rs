@@ -30,6 +30,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         partition_count: _,
         deleted_partition_count: _,
         setting_bytes: _,
+        deleted_setting_bytes: _,
         // A delta does not contain these.
         cluster_id: _,
         cluster_version: _,

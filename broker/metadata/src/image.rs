@@ -53,6 +53,8 @@ pub struct MetadataImage {
     pub(crate) deleted_partition_count: usize,
     /// Invariant: the sum of [`setting_size`] for all settings of topics.
     pub(crate) setting_bytes: usize,
+    /// Invariant: the part of `setting_bytes` that belongs to deleted topics.
+    pub(crate) deleted_setting_bytes: usize,
     pub(crate) broker_configs: BTreeMap<BrokerId, Arc<ConfigMap>>,
     pub(crate) cluster_configs: Arc<ConfigMap>,
     pub(crate) group_settings: GroupSettings,
@@ -335,12 +337,18 @@ impl MetadataImage {
             let length = value.as_ref().map(String::len);
             let share = if length > Some(SHORT_VALUE_BYTES_MAX) { 2 } else { 1 };
             length > current.get(name).map(String::len)
-                && self.setting_bytes >= SETTING_BYTES_MAX / share
+                && self.setting_bytes - self.deleted_setting_bytes >= SETTING_BYTES_MAX / share
         };
         match changes.iter().any(lacks_room) {
             true => Err(AlterError::NoRoom),
             false => Ok(()),
         }
+    }
+
+    /// The size of the settings of all deleted topics. It does not count for [`Self::check_setting_room`].
+    #[must_use]
+    pub fn deleted_setting_bytes(&self) -> usize {
+        self.deleted_setting_bytes
     }
 
     /// The first values of the settings of the whole cluster. A registered broker always has them.
@@ -426,12 +434,14 @@ impl MetadataImage {
     pub(crate) fn remove_topic(&mut self, id: TopicId) -> Option<Arc<TopicImage>> {
         let topic = self.topics.remove(&id)?;
         match topic.deleted_by {
-            Some(_) => self.deleted_partition_count -= topic.partitions.len(),
+            Some(_) => {
+                self.deleted_partition_count -= topic.partitions.len();
+                self.deleted_setting_bytes -= topic.setting_bytes();
+            }
             None => self.free_name(&topic),
         }
         self.partition_count -= topic.partitions.len();
-        let sizes = topic.configs.iter().map(|(name, value)| setting_size(name, Some(value)));
-        self.setting_bytes -= sizes.sum::<usize>();
+        self.setting_bytes -= topic.setting_bytes();
         Some(topic)
     }
 
@@ -446,6 +456,7 @@ impl MetadataImage {
         let topic = topic.ok_or(ApplyError::UnknownTopic { record, topic_id })?;
         self.free_name(&topic);
         self.deleted_partition_count += topic.partitions.len();
+        self.deleted_setting_bytes += topic.setting_bytes();
         self.topic_mut(topic_id, record)?.deleted_by = Some(operation);
         Ok(topic)
     }
@@ -460,7 +471,9 @@ impl MetadataImage {
         topic.name = Arc::clone(&name);
         topic.deleted_by = None;
         let partition_count = topic.partitions.len();
+        let setting_bytes = topic.setting_bytes();
         self.deleted_partition_count -= partition_count;
+        self.deleted_setting_bytes -= setting_bytes;
         self.ids_by_folded_name.insert(fold_name(&name), id);
         self.ids_by_name.insert(name, id);
         Ok(())

@@ -45,6 +45,7 @@ impl MetadataImage {
             ids_by_name: _,
             ids_by_folded_name: _,
             setting_bytes: _,
+            deleted_setting_bytes: _,
             deleted_partition_count: _,
             partition_count,
             // Replay sets it to the highest epoch of the registered brokers.

@@ -10,6 +10,7 @@ use varve_protocol::vocabulary::{
 use varve_replication::Recovery;
 
 use crate::history::FormerRetention;
+use crate::image::setting_size;
 use crate::shared_list::SharedList;
 use crate::topic_config::ConfigMap;
 
@@ -31,6 +32,12 @@ pub struct TopicImage {
 }
 
 impl TopicImage {
+    /// About the memory of its own settings.
+    #[must_use]
+    pub fn setting_bytes(&self) -> usize {
+        self.configs.iter().map(|(name, value)| setting_size(name, Some(value))).sum()
+    }
+
     #[must_use]
     pub fn partition(&self, index: PartitionIndex) -> Option<&PartitionImage> {
         usize::try_from(index.0).ok().and_then(|index| self.partitions.get(index))

@@ -79,6 +79,10 @@ impl RecordKind for ConfigRecord {
                 let old = self.set_in(&mut image.topic_mut(id, "config")?.configs);
                 image.setting_bytes += setting_size(&self.name, self.value.as_ref());
                 image.setting_bytes -= setting_size(&self.name, old.as_ref());
+                if image.topic_by_id(id).is_none() {
+                    image.deleted_setting_bytes += setting_size(&self.name, self.value.as_ref());
+                    image.deleted_setting_bytes -= setting_size(&self.name, old.as_ref());
+                }
                 if !delta.topics_created.contains(&id) {
                     delta.topic_configs_changed.insert(id);
                 }

@@ -298,6 +298,24 @@ fn a_protection_is_lifted_only_by_name() {
     assert!(replace("undo.retention.ms", "0"));
 }
 
+/// Regression: the settings of deleted topics used up the limit, so that no other topic could get one.
+#[test]
+fn deleted_topics_with_long_settings_give_way() {
+    let mut cluster = Cluster::new();
+    let deletion = cluster.delete("b");
+    let configs = vec![("cleanup.policy".to_owned(), Some(format!("delete{:30000}", "")))];
+    for number in 0..400 {
+        let name = format!("long-{number}");
+        let topics = vec![NewTopic { configs: configs.clone(), ..NewTopic::named(&name) }];
+        let creation = CreateTopics { topics, validate_only: false };
+        plan_at(&mut cluster.image, creation, 0).unwrap().remove(0).unwrap();
+        plan_at(&mut cluster.image, DeleteTopics(vec![TopicSelector::Name(name)]), 0).unwrap();
+    }
+    let bytes = cluster.image.deleted_setting_bytes();
+    assert!((7 << 20..=8 << 20).contains(&bytes), "{bytes}");
+    assert_eq!(cluster.undo(deletion), Ok(false));
+}
+
 #[test]
 fn a_full_history_keeps_deleted_topics() {
     let mut cluster = Cluster::new();
