@@ -2,8 +2,8 @@
 
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::{
-    AlterError, BACKUP_ENABLE, DELETION_PROTECTION, READ_ONLY, REMOTE_ENABLE, StaticConfig,
-    TopicValues, UNDO_RETENTION,
+    AlterError, BACKUP_ENABLE, DELETION_PROTECTION, READ_ONLY, REMOTE_COPY_DISABLE, REMOTE_ENABLE,
+    StaticConfig, TopicValues, UNDO_RETENTION,
 };
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::release::ClusterVersion;
@@ -79,6 +79,12 @@ fn destructive_setting(before: &TopicValues<'_>, after: &TopicValues<'_>) -> Opt
     let mut copies = [REMOTE_ENABLE, BACKUP_ENABLE].into_iter();
     if let Some(name) = copies.find(|name| before.boolean(name) && !after.boolean(name)) {
         return Some(name);
+    }
+    let is_halted = |values: &TopicValues<'_>| {
+        values.boolean(REMOTE_ENABLE) && values.boolean(REMOTE_COPY_DISABLE)
+    };
+    if is_halted(after) && !is_halted(before) {
+        return Some(REMOTE_COPY_DISABLE);
     }
     let limit = |values: &TopicValues<'_>, name: &str| {
         u64::try_from(values.integer(name)).unwrap_or(u64::MAX)
