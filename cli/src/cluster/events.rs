@@ -10,6 +10,9 @@ use crate::output::{OutputArgs, print_json, print_text};
 use crate::style::Style;
 use crate::table::Table;
 
+/// The events in one response of a broker.
+const RETURNED_MAX: usize = 10_000;
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct EventsArgs {
     #[command(flatten)]
@@ -35,6 +38,10 @@ impl EventFilter {
     pub(crate) fn note_if_cut(&self, count: usize) {
         if count == self.num as usize {
             eprintln!("These are the latest {count} events. Use --num to see more.");
+        } else if count == RETURNED_MAX {
+            eprintln!(
+                "A broker returns only the latest {count} events. Use --topic, or the audit log."
+            );
         }
     }
 }
