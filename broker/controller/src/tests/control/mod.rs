@@ -131,6 +131,7 @@ fn plan_at<C: crate::Change>(
         heartbeat_ticks: 2,
         seed: 0,
     };
+    let mut id = 7_u128;
     let mut planning = crate::Planning {
         image,
         records: Vec::new(),
@@ -143,7 +144,10 @@ fn plan_at<C: crate::Change>(
         quorum: &Quorum::new(&options, Default::default()),
         broker,
         cluster_id: None,
-        ids: &mut (Box::new(|| 7_u128) as crate::IdSource),
+        ids: &mut (Box::new(move || {
+            id += 1;
+            id - 1
+        }) as crate::IdSource),
         reports: &mut Default::default(),
         restarted: &mut Default::default(),
     };
