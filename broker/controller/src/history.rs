@@ -85,10 +85,11 @@ impl Planning<'_> {
     pub(crate) fn drop_operation(&mut self, id: OperationId, reason: &DropReason) {
         let Some(operation) = self.kept_operation(id) else { return };
         let trims: Vec<_> = self.image.trims_of(&operation).collect();
+        let is_expendable = is_expendable(self.image, &operation);
         self.end_operation(&operation, OperationState::Dropped { reason: reason.clone() });
         let deleted = self.image.topic_deleted_by(&operation).map(|topic| topic.id);
         let is_early = !matches!(reason, DropReason::Expired | DropReason::Purged);
-        if is_early && !operation.is_routine && (deleted.is_some() || !trims.is_empty()) {
+        if is_early && !is_expendable && (deleted.is_some() || !trims.is_empty()) {
             hold_newest_backup(
                 self,
                 HeldBackup { since: operation.last_time, ..HeldBackup::default() },

@@ -5,7 +5,7 @@
 //! 3. It writes the backups again that lead to such a segment, newest first.
 //! 4. It deletes the segments.
 //!
-//! So each backup is complete at all times. Later backups never have an older pointer than earlier
+//! So each backup is complete at all times, apart from topics that only backups have. Later backups never have an older pointer than earlier
 //! ones, as the rule for garbage requires.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,10 +48,17 @@ pub struct RemotePrefix {
     /// A committed pointer that leads to none of them.
     pub at: RemotePartition,
     pub end: Offset,
-    /// The backups up to this number have records that the partition has lost, so they keep their own pointers.
+    /// The backups up to this number may have records that a partition has lost.
     pub held_number: u64,
     /// Whether a running upload may have such records. Its objects must stay, because it may be committed.
     pub may_be_uploading: bool,
+}
+
+impl RemotePrefix {
+    /// Whether the pointer in a backup may lead to the last copy of records, so that the present one must not replace it.
+    fn is_held(&self, number: u64, old: &RemoteLog) -> bool {
+        number <= self.held_number && old.replaced_at != self.at.log.replaced_at
+    }
 }
 
 /// Step 1.
@@ -295,7 +302,7 @@ impl Store {
         let mut held_starts = BTreeMap::new();
         for number in numbers.iter().filter(|_| !erased.prefixes.is_empty()) {
             let Some((_, image)) = self.intact_backup(*number).await? else { continue };
-            for RemotePrefix { at, end, held_number, .. } in &erased.prefixes {
+            for prefix @ RemotePrefix { at, end, .. } in &erased.prefixes {
                 let Some(partition) = image.partition(&at.name) else { continue };
                 let old = RemotePartition { log: partition.remote.starting_at(*end), ..*at };
                 let first = match self.first_segment(&old).await {
@@ -304,7 +311,7 @@ impl Store {
                     first => first?,
                 };
                 match first.filter(|first| segments[&at.name].contains(&first.id)) {
-                    Some(first) if number <= held_number => {
+                    Some(first) if prefix.is_held(*number, &partition.remote) => {
                         _ = held_starts.insert((*number, at.name), first.end)
                     }
                     Some(_) => _ = replaced.insert(at.name),
@@ -318,10 +325,10 @@ impl Store {
                 == BucketRecord::restore_count(sequence)
                 && backup.copy_of == 0;
             let choose = |prefix: &RemotePrefix, old: RemoteLog| {
-                let RemotePrefix { at, end, held_number, .. } = *prefix;
+                let RemotePrefix { at, end, .. } = *prefix;
                 // The versions in the backup of a former cluster are not comparable.
                 let is_older = !is_own || old.manifest.version < at.log.manifest.version;
-                match number > held_number && is_older && replaced.contains(&at.name) {
+                match !prefix.is_held(number, &old) && is_older && replaced.contains(&at.name) {
                     true => at.log,
                     false => {
                         old.starting_at(held_starts.get(&(number, at.name)).copied().unwrap_or(end))

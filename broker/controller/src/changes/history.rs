@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use varve_metadata::TopicImage;
-use varve_metadata::record::{RemoteLogRecord, TrimRecord};
+use varve_metadata::record::{HeldBackup, RemoteLogRecord, TrimRecord};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::{
     Action, AdminOperation, DropReason, OffsetChanges, OffsetsCause, OperationId, OperationState,
@@ -15,6 +15,7 @@ use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicId};
 
 use super::purge::{on_broker_erased, on_leader_erased};
+use super::tiering::hold_newest_backup;
 use crate::change::{Change, ChangeError};
 use crate::planning::Planning;
 
@@ -253,6 +254,9 @@ fn destroy(
                 && operation.actor.principal == planning.actor.principal
                 && operation.state == OperationState::Dropped { reason: reason.clone() }
         });
+    if matches!(reason, DropReason::DiskSpace { .. }) && !records.is_empty() {
+        hold_newest_backup(planning, HeldBackup { since: planning.now, ..HeldBackup::default() });
+    }
     if !is_listed && !records.is_empty() {
         planning.record_as(action, OperationState::Dropped { reason }, false);
     }

@@ -211,6 +211,8 @@ pub struct BeginBackup {
     pub url: String,
     /// [`BucketRecord::sequence`] in the newest backup.
     pub newest_sequence: u64,
+    /// Whether the controller's clock is trusted, and cleanup is not paused. Only then do holds end.
+    pub may_end_holds: bool,
 }
 
 impl Change for BeginBackup {
@@ -222,7 +224,7 @@ impl Change for BeginBackup {
         if bucket.sequence < self.newest_sequence {
             return Ok(None);
         }
-        bucket.held.retain(|held| is_held(planning, held));
+        bucket.held.retain(|held| !self.may_end_holds || is_held(planning, held));
         planning.reason = "a backup is due".to_owned();
         planning.apply(vec![BucketRecord { sequence: bucket.sequence + 1, ..bucket }.into()]);
         planning.apply(plan_backup_pointers(planning.image, planning.fixed()));

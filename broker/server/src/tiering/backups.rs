@@ -348,7 +348,9 @@ async fn write_next(
     number: u64,
     newest_sequence: u64,
 ) -> Result<TimestampMs, BackupError> {
-    let begin = BeginBackup { url: tier.url.clone(), newest_sequence };
+    let may_end_holds =
+        broker.metadata.allows_expiry() && broker.may_clean_up(&broker.metadata.image());
+    let begin = BeginBackup { url: tier.url.clone(), newest_sequence, may_end_holds };
     let image = broker.metadata.submit(begin).await?.ok_or(OwnerError::Ahead)?;
     assert!(image.bucket().sequence > newest_sequence, "a backup is newer than the one before it");
     let now = broker.metadata.now().wall;

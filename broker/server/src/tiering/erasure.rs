@@ -10,7 +10,7 @@ use varve_controller::ConfirmBucketErasures;
 use varve_metadata::{Erasure, MetadataImage};
 use varve_partition::shard::PartitionHandle;
 use varve_protocol::messages::commit_remote_logs::ObjectId;
-use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{Offset, TopicId, TopicIdPartition};
 use varve_tier::erasure::{ErasedObjects, RemotePrefix};
 use varve_tier::{RemoteError, RemotePartition};
 
@@ -180,7 +180,8 @@ async fn find_prefixes(
 ) -> Result<Option<Vec<RemotePrefix>>, RemoteError> {
     let mut prefixes = Vec::new();
     let may_be_uploading = erasure.brokers.iter().any(|id| image.broker(*id).is_some());
-    let held = image.bucket().held.iter().filter(|held| held.topic_id == erasure.topic_id);
+    // A hold names only some of the topics that have lost records.
+    let held = image.bucket().held.iter().filter(|held| held.topic_id != TopicId::ZERO);
     let held_number = held.map(|held| held.number).max().unwrap_or(0);
     let partitions: Vec<_> = erasure.partitions(image).collect();
     for (name, partition, prefix) in partitions {

@@ -30,7 +30,10 @@ fn a_backup_needs_the_configured_bucket_and_current_metadata() {
         ("s3://a", 0, Ok(Some(1))),
         ("s3://a", 0, Ok(Some(2))),
     ] {
-        let result = try_submit(&mut image, BeginBackup { url: url.to_owned(), newest_sequence });
+        let result = try_submit(
+            &mut image,
+            BeginBackup { url: url.to_owned(), newest_sequence, may_end_holds: true },
+        );
         assert_eq!(result.map(|backup| backup.map(|image| image.bucket().sequence)), expected);
     }
     let other = SetBucketOwner { url: "s3://b".to_owned(), owned: Ok(9) };
