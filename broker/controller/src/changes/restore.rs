@@ -66,6 +66,10 @@ pub enum RestoreError {
         "{reader} may read {target}, but not {topic}; choose another name, or change the ACLs first"
     )]
     NewReader { reader: String, target: String, topic: String },
+    #[error(
+        "a purge is erasing records of this topic from the bucket; repeat this when varve history shows that it is complete"
+    )]
+    BeingErased,
     #[error("internal topics are restored only with the whole cluster")]
     Internal,
 }
@@ -214,7 +218,7 @@ fn to_load(log: RemoteLog) -> RemoteLog {
 /// Finds a topic in the image of a backup. `own` is that of the cluster.
 ///
 /// A name stands for the topic that has it, or else for the last deleted one that had it. `NAME@ID` stands for the
-/// topic as it was before that operation. A backup that was written after the operation was dropped lacks that.
+/// topic as it was before that operation. A later backup has that only while the operation keeps its records.
 #[must_use]
 pub fn select_topic(
     backup: &MetadataImage,
@@ -233,7 +237,8 @@ pub fn select_topic(
     let id = OperationId(id.parse().ok()?);
     let stored = backup.history().get(id);
     let own = own.history().get(id).filter(|_| own.cluster_id() == backup.cluster_id());
-    let operation = stored.or(own).filter(|_| stored.is_none_or(|stored| stored.is_kept()))?;
+    let operation =
+        stored.or(own).filter(|_| stored.is_none_or(|stored| backup.keeps_records(stored)))?;
     let topic_id = match operation.action.topic() {
         Some((topic_id, former_name)) => Some(topic_id).filter(|_| former_name == name)?,
         None => backup.topic_id(name)?,
@@ -297,6 +302,12 @@ impl RestoreTopic {
         let Self { source, name, .. } = self;
         if source.is_internal || varve_metadata::is_internal_topic(name) {
             return Err(RestoreError::Internal);
+        }
+        let mut erasures = image.history().erasures().filter(|erasure| !erasure.is_bucket_erased);
+        if erasures.any(|erasure| {
+            erasure.topic_id == source.id || (erasure.is_by_name && *erasure.name == *source.name)
+        }) {
+            return Err(RestoreError::BeingErased);
         }
         if let Some(reader) = image.security().unauthorized_reader(name, &source.name) {
             let topic = source.name.to_string();

@@ -213,19 +213,26 @@ async fn find_backup_with(
         let own = metadata.committed();
         let held = &own.bucket().held;
         // A hold keeps hundreds of backups. The last one with a dropped topic is a held one.
+        let newest = *kept.end();
         let mut numbers: Vec<_> = kept.rev().collect();
         let older = numbers.get_mut(recent_count..).unwrap_or_default();
         older.sort_by_key(|number| {
             held.iter().all(|held| held.number != *number || held.topic_id != TopicId::ZERO)
         });
-        for number in numbers {
-            match store.intact_backup(number).await? {
-                Some((_, image))
-                    if select_topic(&image, &own, metadata.fixed(), &selector).is_some() =>
-                {
-                    return Ok(number);
+        let has_topic = async |number| {
+            let found = store.intact_backup(number).await?;
+            let select = |(_, image): (_, MetadataImage)| {
+                select_topic(&image, &own, metadata.fixed(), &selector)
+            };
+            Ok::<_, BackupError>(found.and_then(select).is_some())
+        };
+        for mut number in numbers {
+            if has_topic(number).await? {
+                // The backup may be held for another topic.
+                while number < newest && has_topic(number + 1).await? {
+                    number += 1;
                 }
-                _ => {}
+                return Ok(number);
             }
         }
         Ok(0)
