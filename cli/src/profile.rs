@@ -148,14 +148,17 @@ impl Profiles {
     }
 
     /// Removes a profile. If this terminal has used it, it continues with the default.
+    /// If the profile was already gone, it continues without one.
     pub(crate) fn delete(&mut self, name: &str) -> Result<(), CliError> {
         let own = self.current_name().unwrap_or_default().to_owned();
-        match self.position(name) {
-            Ok(index) => drop(self.all.remove(index)),
-            Err(error) if own != name => return Err(error),
-            Err(_) => {}
-        }
-        let next = if own == name { self.default_name().to_owned() } else { own };
+        let next = match self.position(name) {
+            Ok(index) => {
+                self.all.remove(index);
+                if own == name { self.default_name().to_owned() } else { own }
+            }
+            Err(_) if own == name => String::new(),
+            Err(error) => return Err(error),
+        };
         self.pin_own_terminal(&next);
         Ok(())
     }
