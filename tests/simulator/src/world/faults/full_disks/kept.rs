@@ -43,6 +43,8 @@ pub(super) struct Progress {
     has_deleted: bool,
     is_limited: bool,
     sent_count: usize,
+    /// The moves before the disks were limited.
+    move_count: u64,
 }
 
 impl World {
@@ -110,6 +112,7 @@ impl World {
 
     fn limit_disks(&mut self) {
         self.full_disks.kept.is_limited = true;
+        self.full_disks.kept.move_count = self.invariants.newest.move_count;
         for machine in &self.machines {
             // The alert begins at a twentieth of the disk.
             machine.disk.set_capacity(Some((machine.disk.bytes_used() + ROOM_BYTES) / 19 * 20));
@@ -121,7 +124,7 @@ impl World {
             let Ok(space) = machine.disk.space() else { continue };
             let is_low = space.free_bytes < space.total_bytes / 20;
             let is_short = is_low || machine.disk.space_guard().refuses(AppendOrigin::Client);
-            if is_short && !self.deletes_too_slowly(machine) {
+            if is_short && !self.has_other_cause(machine) {
                 let what = format!("broker {} has {space:?}", machine.id);
                 return violated(
                     "kept records cost no producer its room, and cause no alert",
@@ -132,9 +135,9 @@ impl World {
         Ok(())
     }
 
-    /// Whether a broker has given the records up, but its disk removes files more slowly than this
-    /// stage writes them. Such a disk also fills without any undo.
-    fn deletes_too_slowly(&self, machine: &Machine) -> bool {
+    /// Whether a broker has given the records up, but its disk would also fill without any undo: it
+    /// removes files more slowly than this stage writes them, or replicas of other topics have moved.
+    fn has_other_cause(&self, machine: &Machine) -> bool {
         let topics = self.invariants.newest.image.stored_topics();
         let own = topics.filter(|topic| {
             [CHURNING_TOPIC, MISTAKEN_TOPIC].contains(&&*topic.name)
@@ -146,7 +149,9 @@ impl World {
             .flat_map(|topic| topic.topic_id_partitions())
             .filter_map(|tp| machine.broker.as_ref()?.replica(&tp));
         let kept_bytes: u64 = views.map(|view| view.size_bytes).sum();
-        self.profile.maintain_us >= SLOW_MAINTENANCE_US && kept_bytes < ROOM_BYTES / 4
+        let has_moves = self.invariants.newest.move_count != self.full_disks.kept.move_count;
+        (self.profile.maintain_us >= SLOW_MAINTENANCE_US || has_moves)
+            && kept_bytes < ROOM_BYTES / 4
     }
 
     fn check_mistaken_topic(&self) -> CheckResult {
