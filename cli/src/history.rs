@@ -1,11 +1,11 @@
 //! `varve history` and `varve undo`.
 
 use serde_json::json;
-use varve_client::history::{DropReason, OperationId, OperationState};
+use varve_client::history::{OperationId, OperationState};
 use varve_client::{
     Admin, AdminError, ClusterEvent, DescribedOperation, ErrorCode, Subject, Transition, Undo,
 };
-use varve_inspect::history::{describe, last_removal, undo_state};
+use varve_inspect::history::{describe, has_lost_room, last_removal, undo_state};
 use varve_inspect::impact::Impact;
 use varve_inspect::timestamp;
 use varve_inspect::units::span;
@@ -154,18 +154,17 @@ pub(crate) async fn undo(
 
 fn explain(error: AdminError, event: Option<&ClusterEvent>) -> CliError {
     let operation = event.and_then(|event| event.operation.as_ref());
-    let has_lost_room = |operation: &&DescribedOperation| {
-        matches!(
-            operation.state,
-            OperationState::Dropped {
-                reason: DropReason::DiskSpace { .. } | DropReason::PartitionLimit
-            }
-        )
-    };
-    match (error, operation.filter(has_lost_room)) {
-        (error, Some(DescribedOperation { id, .. })) => CliError::from(error).help(format!(
-            "a backup may have the records: varve cluster restore --topic TOPIC@{id} --as NAME"
-        )),
+    match (error, operation.filter(|operation| has_lost_room(operation))) {
+        (error, Some(DescribedOperation { id, settings, .. })) => {
+            let first = if settings.is_empty() {
+                ""
+            } else {
+                "the setting still applies, so change it back first; "
+            };
+            CliError::from(error).help(format!(
+                "{first}a backup may have the records: varve cluster restore --topic TOPIC@{id} --as NAME"
+            ))
+        }
         // Their messages have their own advice.
         (
             AdminError::Rejected {

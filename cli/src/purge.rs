@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use varve_client::{Admin, PurgeState, PurgeTarget};
+use varve_client::{Admin, ClusterEvent, PurgeState, PurgeTarget, Subject};
 use varve_inspect::history::waiting_for;
+use varve_inspect::impact::Impact;
 
-use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
+use crate::confirmation::{ConfirmArgs, Confirmation, Risk, preview};
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_FAILED};
 use crate::output::{OutputArgs, print_json, print_note, print_text};
@@ -51,9 +52,17 @@ pub(crate) async fn run(
     let admin = connection.admin().await?;
     let dropped = admin.preview_purge(&target).await?;
     let question = format!("Erase {what} from all disks and backups?{}", consequence(&dropped));
+    let mut impact = Impact::default();
+    if let Some(topic) = topic_of(&admin, arguments).await {
+        preview(&admin).add_purge(&mut impact, &[&topic], false).await;
+    }
     // Older backups may have the records even if no operation keeps them.
-    let risk = Risk::wide_if(arguments.all && !dropped.is_empty());
-    Confirmation::new(question, risk).ask(connection, &admin, arguments.confirm).await?;
+    let risk =
+        Risk::wide_if((arguments.all && !dropped.is_empty()) || impact.affects_other_operations());
+    Confirmation::new(question, risk)
+        .with(impact)
+        .ask(connection, &admin, arguments.confirm)
+        .await?;
     let mut state = admin.purge(&target).await?;
     if !arguments.no_wait {
         state = wait(&admin, state).await?;
@@ -69,6 +78,19 @@ pub(crate) async fn run(
         print_text(&describe(&state))?;
     }
     if state.is_complete() { Ok(()) } else { Err(CliError::reported(EXIT_FAILED)) }
+}
+
+/// The only topic that a purge concerns.
+async fn topic_of(admin: &Admin, arguments: &PurgeArgs) -> Option<String> {
+    let Some(id) = arguments.id else { return arguments.topic.clone() };
+    let events = admin.history(None, 0, u32::MAX).await.ok()?;
+    let has_id = |event: &ClusterEvent| {
+        event.operation.as_ref().is_some_and(|operation| operation.id.0 == id)
+    };
+    match events.into_iter().find(has_id)?.subject {
+        Subject::Topic { name } => Some(name),
+        _ => None,
+    }
 }
 
 /// For `--purge`. All purges are committed before the first wait, because the user may end the command.

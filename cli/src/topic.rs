@@ -376,10 +376,17 @@ async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(
         names.join(", ")
     );
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    Confirmation::new(question, Risk::wide_if(arguments.regex))
-        .with(preview(&admin).delete_topics(&names).await)
-        .ask(connection, &admin, arguments.confirm)
-        .await?;
+    let mut impact = preview(&admin).delete_topics(&names).await;
+    if arguments.purge {
+        preview(&admin).add_purge(&mut impact, &names, true).await;
+    }
+    Confirmation::new(
+        question,
+        Risk::wide_if(arguments.regex || impact.affects_other_operations()),
+    )
+    .with(impact)
+    .ask(connection, &admin, arguments.confirm)
+    .await?;
     let mut statuses = Statuses::new();
     let mut purged = Vec::new();
     for (name, result) in admin.delete_topics(&names).await? {
@@ -437,8 +444,13 @@ async fn trim_prefix(
             (TopicPartition::new(arguments.topic.as_str(), partition), offset)
         })
         .collect();
-    Confirmation::new(question, Risk::wide_if(arguments.partitions.is_empty() && before.len() > 1))
-        .with(preview(&admin).trim(&before).await)
+    let mut impact = preview(&admin).trim(&before).await;
+    if arguments.purge {
+        preview(&admin).add_purge(&mut impact, &[&arguments.topic], false).await;
+    }
+    let has_all = arguments.partitions.is_empty() && before.len() > 1;
+    Confirmation::new(question, Risk::wide_if(has_all || impact.affects_other_operations()))
+        .with(impact)
         .ask(connection, &admin, arguments.confirm)
         .await?;
     let mut table = Table::new(["TOPIC", "PARTITION", "NEW-START-OFFSET", "ERROR"]);

@@ -1,6 +1,6 @@
 //! The history of a cluster in words, for the command line and the console.
 
-use varve_client::history::{OperationState, SettingChange};
+use varve_client::history::{DropReason, OperationState, SettingChange};
 use varve_client::{ClusterEvent, DescribedOperation, Subject, Transition};
 
 use crate::impact::is_retention_setting;
@@ -58,6 +58,17 @@ pub fn undo_state(operation: &DescribedOperation) -> String {
         OperationState::Dropped { reason } => format!("no: {reason}"),
         OperationState::Other => "no".to_owned(),
     }
+}
+
+/// Whether an operation was dropped early for lack of room, so that only a backup can have its records.
+#[must_use]
+pub fn has_lost_room(operation: &DescribedOperation) -> bool {
+    matches!(
+        operation.state,
+        OperationState::Dropped {
+            reason: DropReason::DiskSpace { .. } | DropReason::PartitionLimit
+        }
+    )
 }
 
 /// What a purge waits for, such as `brokers 2, 3 and the bucket`.

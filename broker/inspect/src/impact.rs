@@ -14,14 +14,14 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use varve_client::{
     Admin, AdminError, ClusterEvent, ConfigChange, ConfigOperation, ConfigResource, ErrorCode,
-    GroupListing, Subject, TopicPartition,
+    GroupListing, Subject, TopicPartition, Transition,
 };
 use varve_metadata::topic_config::{REMOTE_URL, UNDO_RETENTION};
 
 use self::logs::Logs;
 use self::retention::Retention;
 pub use self::retention::is_retention_setting;
-use crate::history::describe;
+use crate::history::{describe, has_lost_room};
 use crate::units::{plural, size};
 
 /// The time for one request.
@@ -60,6 +60,8 @@ pub struct Impact {
     replaces_topic: bool,
     /// Whether the cluster leaves its bucket.
     ends_backups: bool,
+    /// The operations whose records only backups still have, and that a purge may erase there.
+    erased: Vec<String>,
     /// The groups whose members would overwrite restored offsets.
     running: Vec<String>,
     /// By group and topic.
@@ -139,6 +141,30 @@ impl Preview<'_> {
         impact.running.sort();
         impact.replaces_topic = impact.may_lose_records();
         impact
+    }
+
+    /// Adds what a purge of these topics erases of earlier operations. It covers those that can still be undone only if `has_kept`.
+    pub async fn add_purge(&self, impact: &mut Impact, topics: &[&str], has_kept: bool) {
+        for topic in topics {
+            let events =
+                in_time(self.admin.history(Some(topic), 0, u32::MAX)).await.unwrap_or_default();
+            for event in &events {
+                let Some(operation) =
+                    event.operation.as_ref().filter(|operation| !operation.is_routine)
+                else {
+                    continue;
+                };
+                let named = format!("{} ({})", operation.id, describe(event));
+                if has_lost_room(operation) {
+                    impact.erased.push(named);
+                } else if has_kept
+                    && operation.keeps_records
+                    && event.transition == Transition::TopicDeleted
+                {
+                    impact.expired.push(named);
+                }
+            }
+        }
     }
 
     /// The deletion of the records before these offsets.
@@ -352,6 +378,12 @@ impl Impact {
                 .any(|gap| self.gaps.contains(gap))
     }
 
+    /// Whether it destroys the records of operations that the user has not named.
+    #[must_use]
+    pub fn affects_other_operations(&self) -> bool {
+        !self.expired.is_empty() || !self.erased.is_empty()
+    }
+
     /// Whether consumers would overwrite the offsets that an undo restores.
     #[must_use]
     pub fn has_running_consumers(&self) -> bool {
@@ -390,6 +422,8 @@ impl Impact {
             .expired
             .iter()
             .map(|operation| (0, format!("Operation {operation} can no longer be undone.")));
+        let erased = self.erased.iter().map(|operation| {
+ (0, format!("The backups may lose the last copy of what operation {operation} has removed. Restore it first."))});
         let running = self.running.iter().map(|group| {
             let group = group.escape_debug();
             (0, format!("Group {group} is running. Stop it first, or its commits overwrite the restored offsets."))
@@ -400,6 +434,7 @@ impl Impact {
             largest(compacted.collect()),
             largest(excluded.collect()),
             largest(expired.collect()),
+            largest(erased.collect()),
             largest(groups.collect()),
             largest(running.collect()),
         ]

@@ -64,6 +64,8 @@ fn a_topic_returns_although_clients_have_created_it_again() {
     create(&cluster, TOPIC, 3, &[]);
     produce_all(&cluster, TOPIC, None, 0..3);
 
+    let (has_succeeded, text) = try_order(&cluster, &["topic", "delete", TOPIC, "--purge"]);
+    assert!(!has_succeeded && text.contains("can no longer be undone"), "{text}");
     let (has_succeeded, text) = try_order(&cluster, &["undo", &id]);
     assert!(!has_succeeded && text.contains("--as") && text.contains("--replace"), "{text}");
     let undone = order(&cluster, &["undo", &id, "--replace"]);
