@@ -58,7 +58,8 @@ impl Handler for DeleteRecordsRequest {
             let mut partitions = Vec::with_capacity(begun.len());
             for (partition_index, started) in begun {
                 let result = match started {
-                    Ok(Begun::Hidden(handle)) => Ok(handle.first_offset()),
+                    // The replica may have moved away before it has learned of the trim.
+                    Ok(Begun::Hidden { handle, end }) => Ok(handle.first_offset().max(end)),
                     Ok(Begun::Deleting(deletion)) => finish(broker, &name, deletion, timeout).await,
                     Err(code) => Err(code),
                 };
@@ -78,7 +79,7 @@ impl Handler for DeleteRecordsRequest {
 }
 
 enum Begun {
-    Hidden(PartitionHandle),
+    Hidden { handle: PartitionHandle, end: Offset },
     Deleting(Deletion),
 }
 
@@ -169,7 +170,7 @@ async fn begin_topic(
                         if reason.is_none()
                             && !sabotage::is_on(Sabotage::DestroyTrimmedRecords) =>
                     {
-                        Ok(Begun::Hidden(handle))
+                        Ok(Begun::Hidden { handle, end })
                     }
                     _ => begin_deletion(handle, end, timeout).await.map(Begun::Deleting),
                 }
