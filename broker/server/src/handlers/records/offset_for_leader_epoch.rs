@@ -66,7 +66,8 @@ async fn find(
         // The end of the current epoch is the high watermark, where consumers stop reading. It is
         // never before the start of the epoch.
         let end = handle.high_watermark().max(handle.role().epoch_start);
-        return Ok((epoch, end));
+        // A successor may have committed more of this epoch. Its consumers must not move back.
+        return Ok((epoch, if broker.has_latest(&handle) { end } else { handle.log_end() }));
     }
     let reader = PartitionReader::new(&handle, &*broker.remote);
     match reader.end_of_epoch(epoch).await {
