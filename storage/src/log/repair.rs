@@ -99,6 +99,8 @@ pub(crate) struct RepairJob<D: Disk> {
     copies: Copies,
     /// `None` before the first job, and after one that has failed.
     rewrite: Option<Rewrite<D>>,
+    /// Whether the new file could not be created, because the directory of the log is gone.
+    lacks_directory: bool,
 }
 
 impl<D: Disk> RepairJob<D> {
@@ -120,6 +122,7 @@ impl<D: Disk> RepairJob<D> {
             purpose: "repaired",
             copies: Copies::default(),
             rewrite: None,
+            lacks_directory: false,
         }
     }
 
@@ -136,6 +139,10 @@ impl<D: Disk> RepairJob<D> {
     /// For a job that may run beside the repair of its segment.
     pub(super) fn named(self, purpose: &'static str) -> Self {
         Self { purpose, ..self }
+    }
+
+    pub(crate) fn lacks_directory(&self) -> bool {
+        self.lacks_directory
     }
 
     pub(super) fn erased_end(&self) -> Offset {
@@ -163,6 +170,8 @@ impl<D: Disk> RepairJob<D> {
     /// fails the directory.
     pub(crate) fn run(&mut self) {
         let rewrite = self.rewrite.take().map_or_else(|| self.begin(), Ok);
+        self.lacks_directory =
+            rewrite.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         self.rewrite =
             rewrite.and_then(|mut rewrite| self.copy(&mut rewrite).map(|()| rewrite)).ok();
     }

@@ -72,6 +72,11 @@ impl<D: Disk> Repairs<D> {
         let id = job.log();
         let Some(log) = logs.get_mut(&id.tp).filter(|log| log.id() == id) else { return Ok(()) };
         log.files().disk().latch().check()?;
+        // Only a restart creates the directory again.
+        if job.lacks_directory() {
+            let error = std::io::ErrorKind::NotFound.into();
+            return Err(log.files().disk().latch().fail("creating a file for a repair", &error));
+        }
         let installed = log.finish_repair_job(job, self.now).map_err(|error| {
             log.files().disk().latch().fail("installing a repaired segment", &error)
         })?;
