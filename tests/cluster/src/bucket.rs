@@ -45,6 +45,8 @@ pub struct BucketFaults {
 struct State {
     objects: BTreeMap<String, Bytes>,
     late: Vec<(Instant, Write)>,
+    /// The objects that a late write has created since the last listing of their directory.
+    unlisted: BTreeSet<String>,
     faults: BucketFaults,
     random: Random,
     request_counts: BTreeMap<&'static str, u64>,
@@ -71,6 +73,7 @@ impl SimBucket {
         let state = State {
             objects,
             late,
+            unlisted: BTreeSet::new(),
             faults,
             random: Random::new(seed),
             request_counts,
@@ -161,6 +164,11 @@ impl SimBucket {
         }
     }
 
+    /// Whether a write that had failed has created this object, and nobody has listed its directory since.
+    pub(crate) fn has_arrived_late(&self, path: &str) -> bool {
+        self.state.lock().unlisted.contains(path)
+    }
+
     async fn write(&self, operation: &'static str, write: Write) -> Result<(), BucketError> {
         let (mishap, mut state) = (self.send(operation).await?, self.state.lock());
         match mishap {
@@ -192,6 +200,8 @@ impl State {
     fn apply_late(&mut self) {
         let now = clock::now();
         for (_, write) in Vec::from_iter(self.late.extract_if(.., |(at, _)| *at <= now)) {
+            self.unlisted
+                .extend(Some(write.0.clone()).filter(|path| !self.objects.contains_key(path)));
             let _ = self.apply(write);
         }
     }
@@ -223,7 +233,9 @@ impl Bucket for SimBucket {
 
     fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
         let names = move || -> BTreeSet<String> {
-            let (objects, prefix) = (&self.state.lock().objects, format!("{directory}/"));
+            let prefix = format!("{directory}/");
+            let State { objects, unlisted, .. } = &mut *self.state.lock();
+            unlisted.retain(|path| path.rsplit_once('/').is_none_or(|(own, _)| own != directory));
             let paths =
                 objects.range(prefix.clone()..).map_while(|(path, _)| path.strip_prefix(&prefix));
             paths.filter_map(|it| it.split('/').next()).map(str::to_owned).collect()

@@ -32,7 +32,10 @@ pub fn find_copies(
             found.extend(paths.iter().map(|path| format!("broker {id}: {path}")));
         }
     }
-    let objects = bucket.objects().into_iter().filter(|(_, bytes)| contains(bytes));
+    let objects = bucket
+        .objects()
+        .into_iter()
+        .filter(|(path, bytes)| contains(bytes) && !bucket.has_arrived_late(path));
     found.extend(objects.map(|(path, _)| format!("bucket: {path}")));
     found.sort();
     found.dedup();
