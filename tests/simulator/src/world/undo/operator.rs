@@ -13,12 +13,14 @@ use varve_protocol::history::{Action, AdminOperation, OperationState, SettingsTa
 use varve_protocol::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsTopic};
 use varve_protocol::messages::delete_topics::DeleteTopicState;
 use varve_protocol::messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
+use varve_protocol::messages::purge::PurgeScope;
 use varve_protocol::messages::{
-    DeleteRecordsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest, UndoOperationRequest,
+    DeleteRecordsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest, PurgeRequest,
+    UndoOperationRequest,
 };
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 use varve_protocol::wire::Request;
-use varve_test::invariants::{CheckResult, violated};
+use varve_test::invariants::{CheckResult, SCRATCH_PREFIX, violated};
 
 use super::clients::leader_of;
 use super::model::Model;
@@ -202,8 +204,21 @@ impl Operator {
                 if self.link.random.one_in(3) {
                     self.repeat(&request).await;
                 }
+            } else if response.error_code == ErrorCode::PolicyViolation.code() {
+                self.give_up_scratch_topics(operation).await;
             }
             return;
+        }
+    }
+
+    /// Arbitrary requests may have shortened the retention of their own topics since. That is a true conflict.
+    async fn give_up_scratch_topics(&mut self, operation: &AdminOperation) {
+        let image = self.image();
+        for topic in image.stored_topics().filter(|topic| topic.name.starts_with(SCRATCH_PREFIX)) {
+            if topic.former_retention(operation.id).is_some() {
+                let scope = PurgeScope::Topic { name: topic.name.to_string() };
+                self.send(None, 0, &PurgeRequest { scope, ..Default::default() }).await;
+            }
         }
     }
 

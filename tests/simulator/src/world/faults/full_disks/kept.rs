@@ -63,7 +63,8 @@ impl World {
         }
         self.check_room()?;
         if self.full_disks.kept.sent_count == RECORDS {
-            if remedy == Remedy::DeleteRecords {
+            // A disk that removes files too slowly really needs the room.
+            if remedy == Remedy::DeleteRecords && self.profile.maintain_us < SLOW_MAINTENANCE_US {
                 self.check_mistaken_topic()?;
             }
             self.coverage.hit(Branch::KeptRecordsGaveWay);

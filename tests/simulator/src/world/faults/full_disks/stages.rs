@@ -152,8 +152,14 @@ impl World {
         let bulk = self.partitions_of(BULK_TOPIC);
         // The end of other operations may have made room, so that these records are only hidden.
         let image = &self.invariants.newest.image;
-        let is_hidden = |tp: &_| image.partition(tp).is_some_and(|it| it.hidden_end() > Offset(0));
-        if remedy != Remedy::DeleteTopic && !bulk.is_empty() && bulk.iter().all(is_hidden) {
+        let is_hidden =
+            |tp: &_| image.partition(tp).is_some_and(|known| known.hidden_end() > Offset(0));
+        let is_trimmed =
+            |tp: &_| is_hidden(tp) || self.replicas_of(*tp).all(|view| view.log.0 > Offset(0));
+        if remedy != Remedy::DeleteTopic
+            && bulk.iter().any(is_hidden)
+            && bulk.iter().all(is_trimmed)
+        {
             return true;
         }
         match remedy {
