@@ -371,6 +371,14 @@ impl PartitionHandle {
         self.shared.role.store(Arc::new(role));
     }
 
+    /// The replica is removed. Whoever still holds this handle must not take it for a leader.
+    pub(super) fn end_role(&self) {
+        self.publish_role(RoleView {
+            name: ReplicaRole::Leaderless,
+            ..RoleView::clone(&self.role())
+        });
+    }
+
     /// Whether a task may wait for changes.
     pub(super) fn is_watched(&self) -> bool {
         self.shared.watch.is_used()

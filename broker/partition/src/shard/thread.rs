@@ -334,7 +334,8 @@ impl ShardThread {
                     self.partitions.remove(&partition);
                     self.partitions.bucket_requests().replace(partition, Vec::new());
                     // Wake the waiters, so that they find that the partition is gone.
-                    moved.extend(self.handles.remove(&partition));
+                    let handle = self.handles.remove(&partition);
+                    moved.extend(handle.inspect(PartitionHandle::end_role));
                 }
                 Effect::RoleChanged { partition } => {
                     if let (Some(handle), Some(role)) =
