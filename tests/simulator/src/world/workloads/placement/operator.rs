@@ -181,7 +181,8 @@ impl World {
 
 /// The logs are too small for their bytes to matter, so only the numbers count.
 fn imbalance(image: &MetadataImage) -> Option<String> {
-    if let Some(moving) = partitions(image).find(|it| it.is_reassigning()) {
+    let mut stored = image.stored_topics().flat_map(|topic| &topic.partitions);
+    if let Some(moving) = stored.find(|partition| partition.is_reassigning()) {
         return Some(format!("a move is running: {moving:?}"));
     }
     let (serving, drained): (Vec<_>, Vec<_>) = image.brokers().partition(|it| is_serving(it));
