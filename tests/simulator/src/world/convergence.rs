@@ -21,6 +21,8 @@ const CHECK_INTERVAL_US: u64 = 250_000;
 const MARKER_US_MAX: u64 = 5_000_000;
 /// A deleted topic that rejects a marker is dropped after this time.
 const DELETED_TOPIC_WAIT_US: u64 = 60_000_000;
+/// How long a balanced cluster must stay still. The balancer plans several times in this time.
+pub(crate) const STILL_US: u64 = 4_000_000;
 /// In calm runs, producers write more often at the end, because each must have a record
 /// acknowledged in each partition.
 const PRODUCE_EVERY_US_MAX: u64 = 250_000;
@@ -242,7 +244,8 @@ impl World {
             let limit_us = limit_us + if may_be_forged { DELETED_TOPIC_WAIT_US } else { 0 };
             let until_us =
                 *self.convergence.transactions_until_us.get_or_insert(self.now_us + limit_us);
-            self.convergence.until_us = self.convergence.until_us.max(until_us);
+            // The check of the balance can begin only after the last transaction.
+            self.convergence.until_us = self.convergence.until_us.max(until_us + STILL_US);
             if self.now_us > until_us {
                 self.convergence.until_us = until_us;
             }

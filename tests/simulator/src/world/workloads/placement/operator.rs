@@ -12,14 +12,13 @@ use varve_test::coverage::Branch;
 use varve_test::invariants::{CheckResult, violated};
 
 use crate::world::World;
+use crate::world::convergence::STILL_US;
 use crate::world::workloads::administrator::requests::new_topic;
 use crate::world::workloads::administrator::{BROKER_RESOURCE, TOPIC};
 
 /// It is created after the faults, on the same brokers for all partitions.
 const PINNED_TOPIC: &str = "pinned";
 const PINNED_PARTITIONS: i32 = 5;
-/// The balancer plans several times in this time.
-const STILL_US: u64 = 4_000_000;
 
 impl World {
     /// Returns whether the operator has requested a change.
