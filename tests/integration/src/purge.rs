@@ -62,7 +62,7 @@ fn no_file_and_no_object_has_purged_records() {
     assert_eq!(all_copies("secret-of-deleted").len(), 4, "a segment, a journal and two objects");
 
     check(&broker, "topic delete deleted --purge", 0, "The erasure is complete");
-    assert_eq!(all_copies("secret-of-deleted"), [PathBuf::new(); 0]);
+    assert_eq!(all_copies("secret-of-deleted"), Vec::<PathBuf>::new());
     for (topic, marker) in [("trimmed", "secret-of-trimmed"), ("tiered", "secret-of-tiered")] {
         check(
             &broker,
@@ -70,7 +70,7 @@ fn no_file_and_no_object_has_purged_records() {
             0,
             "The erasure is complete",
         );
-        assert_eq!(all_copies(marker), [PathBuf::new(); 0]);
+        assert_eq!(all_copies(marker), Vec::<PathBuf>::new());
         check(
             &broker,
             &format!("consume {topic} -o start -n 5 -f %o%v,"),
@@ -85,7 +85,7 @@ fn no_file_and_no_object_has_purged_records() {
     assert_eq!(all_copies("secret-of-later").len(), 2, "a segment and an object");
     check(&broker, "purge --topic later --no-wait", 1, " and the bucket.");
     check(&broker, "purge --all", 0, "The erasure is complete");
-    assert_eq!(all_copies("secret-of-"), [PathBuf::new(); 0]);
+    assert_eq!(all_copies("secret-of-"), Vec::<PathBuf>::new());
     check(&broker, "purge --topic later --no-wait", 0, "The erasure is complete");
     check(&broker, "purge --topic unknown", 1, "no topic has this name");
     check(&broker, "cluster backup verify", 0, "is intact");
@@ -110,5 +110,5 @@ fn a_broker_that_was_down_erases_its_files_when_it_returns() {
 
     cluster.broker(3).restart();
     check(cluster.process(1), "purge 1", 0, "The erasure is complete");
-    assert_eq!(copies(cluster.folder(), "top-secret"), [PathBuf::new(); 0]);
+    assert_eq!(copies(cluster.folder(), "top-secret"), Vec::<PathBuf>::new());
 }
