@@ -102,7 +102,9 @@ pub(super) async fn run(broker: &Broker) {
         lasting.add(log_bytes(&image, &broker.partitions).saturating_sub(routine_bytes));
         let growth_bytes = lasting.growth(droppable.decreases());
         let needed = room_for(growth_bytes).choose_drops(&image, &kept);
-        operations.retain(|id| is_routine(id) || needed.contains(id));
+        if !sabotage::is_on(Sabotage::DropOldestFirst) {
+            operations.retain(|id| is_routine(id) || needed.contains(id));
+        }
         if operations.is_empty() {
             continue;
         }
