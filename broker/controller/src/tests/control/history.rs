@@ -303,7 +303,8 @@ fn a_protection_is_lifted_only_by_name() {
 fn deleted_topics_with_long_settings_give_way() {
     let mut cluster = Cluster::new();
     let deletion = cluster.delete("b");
-    let configs = vec![("cleanup.policy".to_owned(), Some(format!("delete{:30000}", "")))];
+    let long = vec!["1000000000:1000000000"; 1_400].join(",");
+    let configs = vec![("leader.replication.throttled.replicas".to_owned(), Some(long))];
     for number in 0..400 {
         let name = format!("long-{number}");
         let topics = vec![NewTopic { configs: configs.clone(), ..NewTopic::named(&name) }];
