@@ -148,7 +148,7 @@ fn consequence(dropped: &[u64]) -> String {
     match dropped.len() {
         0 => String::new(),
         1 => format!(" Operation {} can then no longer be undone.", named[0]),
-        ..=NAMED_OPERATIONS_MAX => {
+        2..=NAMED_OPERATIONS_MAX => {
             format!(" The operations {} can then no longer be undone.", named.join(", "))
         }
         count => format!(" {count} operations can then no longer be undone."),
