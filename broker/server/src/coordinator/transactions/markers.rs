@@ -207,7 +207,8 @@ async fn write_markers(
 ) {
     let metadata = &sender.writer.metadata;
     let mut partitions = addressed_partitions(&metadata.image(), &work);
-    let mut blocked_since = clock::now();
+    let mut checked_at = clock::now();
+    let mut blocked_for = Duration::ZERO;
     let mut backoff = BACKOFF;
     loop {
         partitions = attempt(&sender, &work, partitions).await;
@@ -222,10 +223,12 @@ async fn write_markers(
         let is_deleted = |(name, _): &PartitionName| {
             find_topic(&metadata.load(), name).is_none_or(|topic| topic.deleted_by.is_some())
         };
-        if !metadata.lease().holds(clock::monotonic()) || !partitions.iter().all(is_deleted) {
-            blocked_since = clock::now();
-        } else if clock::since(blocked_since) >= DELETED_TOPIC_WAIT {
-            sender.drop_deleted_topics(&partitions).await;
+        let elapsed = clock::since(std::mem::replace(&mut checked_at, clock::now()));
+        if metadata.lease().holds(clock::monotonic()) && partitions.iter().all(is_deleted) {
+            blocked_for += elapsed;
+            if blocked_for >= DELETED_TOPIC_WAIT {
+                sender.drop_deleted_topics(&partitions).await;
+            }
         }
         if backoff.failures() == WARNING_ATTEMPTS {
             let image = metadata.image();
