@@ -25,7 +25,7 @@ ci:
 nightly *steps:
     .ci/nightly {{steps}}
 
-# Generates config/varve.toml, docs/configuration.md and docs/metrics.md
+# Generates config/varve.toml, docs/reference/configuration.md and docs/reference/metrics.md
 reference:
     BLESS=1 cargo test -p varve-config
     BLESS=1 cargo test --workspace --test it every_required_series_exists

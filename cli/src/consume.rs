@@ -64,7 +64,7 @@ pub(crate) struct ConsumeArgs {
     /// Treat topics as regular expressions, and read those that match at the start
     #[arg(short = 'r', long)]
     regex: bool,
-    /// Output format: json, or a format such as '%t/%p@%o %k %v\n' (see docs/command-line.md)
+    /// Output format: json, or a format such as '%t/%p@%o %k %v\n' (see docs/reference/command-line.md)
     #[arg(short, long, default_value = "json", value_name = "FORMAT")]
     format: String,
     /// With -f json: omit keys, values and headers

@@ -30,7 +30,7 @@ pub(crate) struct ProduceArgs {
     /// Topic; omit it if the format contains %t
     #[arg(value_name = "TOPIC")]
     topic: Option<String>,
-    /// Input format, such as '%k %v\n' (see docs/command-line.md)
+    /// Input format, such as '%k %v\n' (see docs/reference/command-line.md)
     #[arg(short, long, default_value = "%v\\n", value_name = "FORMAT")]
     format: String,
     /// Key of every record

@@ -190,11 +190,11 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     }
     if plan.partitions.iter().any(|partition| partition.loss == Loss::Damaged) {
         text += "\nWARNING: the newest log of a partition is damaged. If no other replica can repair it, \
-                 follow \"Recover from corrupt data\" in docs/operations.md afterwards.";
+                 follow \"Recover from corrupt data\" in docs/tasks/operations.md afterwards.";
     }
     if plan.was_tiered {
         text += "\nWARNING: this plan does not read the bucket, so varve cluster restore may lose less. Before you \
-                 apply it, read \"Recover or restore\" in docs/tiering.md.";
+                 apply it, read \"Recover or restore\" in docs/tasks/tiering.md.";
         if recovery.is_from_labels {
             text += "\nTiering is turned off for all topics. The bucket stays as it is, and only a restore can read it.";
         }

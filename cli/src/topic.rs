@@ -491,7 +491,7 @@ fn explain_refused_trim(error: &AdminError) -> String {
         _ => return error.to_string(),
     };
     format!(
-        "{reason}; if records are corrupt, see \"Recover from corrupt data\" in docs/operations.md"
+        "{reason}; if records are corrupt, see \"Recover from corrupt data\" in docs/tasks/operations.md"
     )
 }
 

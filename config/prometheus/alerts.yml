@@ -1,5 +1,5 @@
 # Alert rules for varve. They need the job name `varve` and a target label `cluster`.
-# docs/monitoring.md has a runbook for each, and says how to change the links to it.
+# docs/tasks/monitoring.md has a runbook for each, and says how to change the links to it.
 
 groups:
   - name: varve-availability

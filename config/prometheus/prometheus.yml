@@ -1,4 +1,4 @@
-# A Prometheus configuration for one varve cluster. See docs/monitoring.md.
+# A Prometheus configuration for one varve cluster. See docs/tasks/monitoring.md.
 
 global:
   scrape_interval: 15s
@@ -15,7 +15,7 @@ scrape_configs:
   # /metrics/partitions has series for each partition. They do not use it; scrape it in a job with
   # another name if you want it.
   - job_name: varve
-    # If the brokers have logins and TLS (see "HTTP" in docs/security.md):
+    # If the brokers have logins and TLS (see "HTTP" in docs/tasks/security.md):
     # scheme: https
     # tls_config: {ca_file: /etc/prometheus/varve-ca.pem}
     # basic_auth: {username: prometheus, password_file: /etc/prometheus/varve-password}

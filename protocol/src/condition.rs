@@ -127,7 +127,7 @@ coded! {
             other voters to cluster.voters in its file, and restart it",
         NoLogin = 6 => "has no listener with a login, although the cluster has users or ACLs",
         AclsNeedUpgrade = 7 => "allows its clients everything until the upgrade is finalized; see \
-            \"Turn ACLs on\" in docs/security.md",
+            \"Turn ACLs on\" in docs/tasks/security.md",
         AclsOnlyReported = 8 => "allows its clients everything, because security.mode is \"report\"",
         ResetsAdmin = 9 => "resets the password of admin at each start; remove security.reset_admin",
         NoAdministrator = 10 => "has no administrator; set security.admin_password_file or security.super_users",
@@ -218,7 +218,7 @@ impl fmt::Display for Condition {
             Self::UnreadableLogs { count } => write!(
                 f,
                 "has unreadable records in {count} partition{}; if other replicas do not repair \
-                 them, see \"Recover from corrupt data\" in docs/operations.md",
+                 them, see \"Recover from corrupt data\" in docs/tasks/operations.md",
                 plural(count)
             ),
             Self::FailedCompactions { count } => write!(

@@ -33,11 +33,11 @@ This page lists the settings of [brokers](#broker-settings) and of [topics](#top
 ## Broker settings
 
 A broker reads these settings from a TOML file: `varve broker -c varve.toml`. \
-[Operations](operations.md#change-the-configuration) describes other sources, such as environment variables. \
+[Operations](../tasks/operations.md#change-the-configuration) describes other sources, such as environment variables. \
 `config/varve.toml` in the repository contains all keys with their defaults.
 
 Some keys are marked as the first value of a cluster setting. They apply only when the cluster is created. \
-Later, change them with [`varve cluster config set`](operations.md#change-the-configuration).
+Later, change them with [`varve cluster config set`](../tasks/operations.md#change-the-configuration).
 
 Sizes are written as `\"64MiB\"` or as a number of bytes, durations as `\"7d\"` or as a number of milliseconds.
 ";
@@ -45,7 +45,7 @@ Sizes are written as `\"64MiB\"` or as a number of bytes, durations as `\"7d\"` 
 const GROUPS_HEAD: &str = "
 ## Settings of groups
 
-These settings of [consumer groups and share groups](groups.md) are stored in the cluster. Change them with \
+These settings of [consumer groups and share groups](../explanation/groups.md) are stored in the cluster. Change them with \
 `varve group config GROUP KEY=VALUE`. \
 `varve cluster config set group.KEY=VALUE` sets the default of a `consumer.*` or `share.*` key for all \
 groups.

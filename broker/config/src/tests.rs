@@ -273,7 +273,7 @@ fn the_reference_file_has_the_defaults() {
 
 #[test]
 fn the_reference_page_is_up_to_date() {
-    check_generated("docs/configuration.md", &BrokerConfig::reference_page());
+    check_generated("docs/reference/configuration.md", &BrokerConfig::reference_page());
 }
 
 /// Compares a file in the repository with its generated content. If `BLESS` is set, writes the file

@@ -1,6 +1,6 @@
 //! What every property of Kafka's clients does here: one table for each configuration struct.
 //!
-//! The names are those of the Java client and of librdkafka. `docs/client-properties.md` contains
+//! The names are those of the Java client and of librdkafka. `docs/reference/client-properties.md` contains
 //! the same tables; a test compares them.
 
 mod client;

@@ -103,7 +103,7 @@ impl fmt::Display for Remedy {
             Self::RestoreLog => {
                 "start the broker and remove nothing: it copies these records from any other \
                  replica, and serves the rest; if no replica has them, see \"Recover from corrupt \
-                 data\" in docs/operations.md"
+                 data\" in docs/tasks/operations.md"
             }
             Self::RestoreShard => {
                 "start the broker and remove nothing: it keeps every intact record, and copies \

@@ -12,7 +12,7 @@ use varve_harness::process;
 use crate::transports::{PLAINTEXT, start};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../client/examples");
-const CLIENT_GUIDE: &str = include_str!("../../../docs/client.md");
+const CLIENT_GUIDE: &str = include_str!("../../../docs/tutorials/client.md");
 /// The time limit for each step of an example.
 const LIMIT: Duration = Duration::from_secs(60);
 

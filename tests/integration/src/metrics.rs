@@ -225,7 +225,8 @@ fn every_required_series_exists() {
         sum(&text, "varve_peer_transmit_bytes_total", &[]),
     );
     assert!(sent > 0.0 && (received / sent - 1.0).abs() < 0.5, "{received} {sent}");
-    let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
+    let page =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(&page, reference(&cluster)).unwrap();
     }
@@ -236,7 +237,7 @@ fn every_required_series_exists() {
 /// The page that lists every metric, with the labels of its samples.
 fn reference(cluster: &Cluster) -> String {
     let mut page = "# Metrics\n\n<!-- `just reference` generates this page from a running cluster. -->\n\n\
-        Each broker serves these metrics. [Monitoring](monitoring.md) has alerts and dashboards for them.\n"
+        Each broker serves these metrics. [Monitoring](../tasks/monitoring.md) has alerts and dashboards for them.\n"
         .to_owned();
     for path in ["/metrics", "/metrics/partitions"] {
         let text: String =

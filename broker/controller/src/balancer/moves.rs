@@ -79,7 +79,7 @@ impl fmt::Display for MoveReason {
 pub enum Obstacle {
     #[error(
         "it has no leader to copy from; see \"Recover a partition without a leader\" in \
-         docs/operations.md"
+         docs/tasks/operations.md"
     )]
     Leaderless,
     #[error(

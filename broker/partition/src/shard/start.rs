@@ -194,7 +194,7 @@ fn log_recovery(shard: ShardId, report: &RecoveryReport) {
             %partition, offset = %corrupt_from, reason,
             "records are missing or corrupt; the broker copies them from any running replica that \
              has them, and serves all other records. If no replica has them, see \"Recover from \
-             corrupt data\" in docs/operations.md"
+             corrupt data\" in docs/tasks/operations.md"
         );
     }
 }

@@ -11,7 +11,7 @@ const JAVA: &str = include_str!("../samples/java.properties");
 const LIBRDKAFKA: &str = include_str!("../samples/librdkafka.conf");
 const CLOUD: &str = include_str!("../samples/cloud.properties");
 const NAMES: &str = include_str!("../samples/names.txt");
-const DOCUMENTATION: &str = include_str!("../../../../docs/client-properties.md");
+const DOCUMENTATION: &str = include_str!("../../../../docs/reference/client-properties.md");
 
 /// Compares the configuration of a file with the defaults after `change`.
 #[track_caller]
@@ -276,5 +276,9 @@ fn the_documentation_has_the_same_tables() {
     tables.add::<ConsumerConfig>("consumer");
     let tables = [tables.used, tables.ignored, tables.rejected];
     let is_contained = tables.iter().all(|table| DOCUMENTATION.contains(table));
-    assert!(is_contained, "docs/client-properties.md needs these tables:\n{}", tables.join("\n"));
+    assert!(
+        is_contained,
+        "docs/reference/client-properties.md needs these tables:\n{}",
+        tables.join("\n")
+    );
 }

@@ -10,7 +10,10 @@ fn each_listed_excuse_quotes_the_guarantees() {
     let is_row = |line: &&str| line.starts_with("| ") && !line.ends_with("| because |");
     for row in section.lines().filter(is_row) {
         assert!(row.contains('"'), "no quote in {row}");
-        row.split('"').skip(1).step_by(2).for_each(|quote| check("guarantees.md", quote));
+        row.split('"')
+            .skip(1)
+            .step_by(2)
+            .for_each(|quote| check("explanation/guarantees.md", quote));
     }
 }
 

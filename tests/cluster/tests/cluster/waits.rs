@@ -1,4 +1,4 @@
-//! Random calls of the client crate. None may take longer than `docs/client.md` says.
+//! Random calls of the client crate. None may take longer than `docs/tutorials/client.md` says.
 //!
 //! Each seed runs once with each kind of fault, so a third of all runs have a silent broker.
 
@@ -14,7 +14,7 @@ use varve_test::simulation::Random;
 
 use crate::{reader, seeds, send};
 
-/// A row of the table in `docs/client.md`, in seconds.
+/// A row of the table in `docs/tutorials/client.md`, in seconds.
 #[derive(Clone, Copy)]
 struct Wait {
     call: &'static str,

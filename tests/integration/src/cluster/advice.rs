@@ -1,5 +1,5 @@
 //! Each test damages data, follows the advice of the broker, of `varve storage check` or of
-//! `docs/operations.md`, and counts the records.
+//! `docs/tasks/operations.md`, and counts the records.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! "Recover from the loss of most voters" in docs/operations.md.
+//! "Recover from the loss of most voters" in docs/tasks/operations.md.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

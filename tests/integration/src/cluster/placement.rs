@@ -1,4 +1,4 @@
-//! The procedures of docs/operations.md that restart, add and remove brokers, and move partitions.
+//! The procedures of docs/tasks/operations.md that restart, add and remove brokers, and move partitions.
 
 use serde_json::Value;
 use varve_harness::clock::wait_for;

@@ -1,4 +1,4 @@
-//! Each section of docs/operations.md has a test. This file lists them, and has those that fit nowhere
+//! Each section of docs/tasks/operations.md has a test. This file lists them, and has those that fit nowhere
 //! else.
 
 use std::fs;
@@ -42,7 +42,7 @@ const SECTIONS: [(&str, &str); 24] = [
 
 #[test]
 fn each_section_has_a_test() {
-    let text = include_str!("../../../../docs/operations.md");
+    let text = include_str!("../../../../docs/tasks/operations.md");
     let sections = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("## ")));
     assert_eq!(sections, SECTIONS.map(|(section, _)| section));
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests");

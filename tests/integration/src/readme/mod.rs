@@ -26,10 +26,10 @@ use varve_harness::ports::free_addresses;
 use varve_harness::process::binary;
 
 const README: &str = include_str!("../../../../README.md");
-const GETTING_STARTED: &str = include_str!("../../../../docs/getting-started.md");
-const CLIENT_GUIDE: &str = include_str!("../../../../docs/client.md");
-const OPERATIONS: &str = include_str!("../../../../docs/operations.md");
-const SECURITY: &str = include_str!("../../../../docs/security.md");
+const GETTING_STARTED: &str = include_str!("../../../../docs/tutorials/getting-started.md");
+const CLIENT_GUIDE: &str = include_str!("../../../../docs/tutorials/client.md");
+const OPERATIONS: &str = include_str!("../../../../docs/tasks/operations.md");
+const SECURITY: &str = include_str!("../../../../docs/tasks/security.md");
 /// The programs that contain the Rust blocks.
 const PROGRAMS: [&str; 6] = [
     client::SOURCE,
@@ -102,17 +102,17 @@ fn the_client_guide_has_the_lines_of_its_programs() {
 
 #[test]
 fn the_chapter_on_groups_runs() {
-    Reader::run(include_str!("../../../../docs/groups.md"), 1);
+    Reader::run(include_str!("../../../../docs/explanation/groups.md"), 1);
 }
 
 #[test]
 fn the_page_on_mistakes_runs() {
-    Reader::run(include_str!("../../../../docs/mistakes.md"), 1);
+    Reader::run(include_str!("../../../../docs/tasks/mistakes.md"), 1);
 }
 
 #[test]
 fn the_chapter_on_tiering_runs() {
-    Reader::run(include_str!("../../../../docs/tiering.md"), 1);
+    Reader::run(include_str!("../../../../docs/tasks/tiering.md"), 1);
 }
 
 #[test]

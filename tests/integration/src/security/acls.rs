@@ -41,8 +41,8 @@ const ROUTES: [&str; 6] = [
 fn the_documented_permissions_come_from_the_code() {
     let table = varve_server::permissions_table();
     assert!(
-        include_str!("../../../../docs/permissions.md").contains(&table),
-        "docs/permissions.md needs this table:\n{table}"
+        include_str!("../../../../docs/reference/permissions.md").contains(&table),
+        "docs/reference/permissions.md needs this table:\n{table}"
     );
 }
 

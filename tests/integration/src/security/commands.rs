@@ -1,4 +1,4 @@
-//! The first minutes with `varve security`, as docs/security.md describes them.
+//! The first minutes with `varve security`, as docs/tasks/security.md describes them.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -1,5 +1,5 @@
 //! The end of some runs: the cluster loses most of its voters, or all its metadata, while it acknowledges records and
-//! has more faults. An operator then follows docs/operations.md.
+//! has more faults. An operator then follows docs/tasks/operations.md.
 //!
 //! A recovery begins a new history of the quorum, so the invariants start again.
 
@@ -67,7 +67,7 @@ impl World {
             self.machines[index_of(*id)].disk = SimDisk::new(self.random.draw());
             self.start_now(*id);
         }
-        // docs/operations.md: "The plan knows only what the survivors know."
+        // docs/tasks/operations.md: "The plan knows only what the survivors know."
         let is_informed = survivors.iter().any(|id| informed.contains(id));
         let keeps_all = kind == Branch::AllMetadataLost && unnamed.is_empty();
         let has_logins = self.profile.has_logins;
@@ -111,7 +111,7 @@ impl World {
             self.run_for(pause_us).await?;
             let index = self.random.index(self.machines.len());
             let fault = self.profile.fault(&mut self.random);
-            // docs/guarantees.md: "Records that only these two disks had can be gone."
+            // docs/explanation/guarantees.md: "Records that only these two disks had can be gone."
             if fault != Fault::DiskDamage && self.random.one_in(3) {
                 // A sick disk or link recovers before the brokers end.
                 self.profile.faults_us = self.now_us + SECOND_US;
@@ -298,7 +298,7 @@ fn has_recovered(run: &Run) -> bool {
 }
 
 fn lacks_objects(run: &Run, partition: &PartitionImage) -> bool {
-    // docs/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
+    // docs/explanation/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
     run.cluster.bucket().may_lack_objects()
         && partition.remote.lost_start < partition.remote.lost_end
 }

@@ -255,7 +255,7 @@ pub(super) async fn repeat<T, E: Display, F: Future<Output = Result<T, E>>>(
 
 /// A topic that accepts records although most clocks stay behind.
 pub(super) fn for_any_clock(name: &str, partitions: i32) -> NewTopic {
-    // docs/guarantees.md: "It uses its own clock until a majority has agreed on a time"
+    // docs/explanation/guarantees.md: "It uses its own clock until a majority has agreed on a time"
     NewTopic::new(name)
         .partitions(partitions)
         .replication_factor(3)

@@ -69,7 +69,7 @@ async fn update(
         && version >= ClusterVersion::SECURITY
     {
         let message = "this version has ACLs, so all clients would be denied at once; set security.mode = \
-                       \"report\" on all brokers first, and follow \"Turn ACLs on\" in docs/security.md";
+                       \"report\" on all brokers first, and follow \"Turn ACLs on\" in docs/tasks/security.md";
         return Err((ErrorCode::InvalidUpdateVersion, message.to_owned()));
     }
     match metadata.submit(FinalizeUpgrade { version, validate_only: request.validate_only }).await {
