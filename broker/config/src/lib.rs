@@ -1,7 +1,8 @@
 //! The configuration of a broker, which is read at its start.
 //!
 //! The structs in `schema` define the name, type, default and documentation of every key. The
-//! loader, `--dump-config`, `config/varve.toml` and `docs/reference/configuration.md` are based on them.
+//! loader, `--dump-config`, `config/varve.toml` and `docs/reference/configuration.md` are based on
+//! them.
 //! `validation` checks the values. `memory_plan` computes the budgets that are not set.
 //!
 //! The configuration of topics and of the whole cluster is stored in the metadata log and changed by

@@ -1,7 +1,7 @@
 //! What every property of Kafka's clients does here: one table for each configuration struct.
 //!
-//! The names are those of the Java client and of librdkafka. `docs/reference/client-properties.md` contains
-//! the same tables; a test compares them.
+//! The names are those of the Java client and of librdkafka. `docs/reference/client-properties.md`
+//! contains the same tables; a test compares them.
 
 mod client;
 mod consumer;

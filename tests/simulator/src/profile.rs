@@ -291,8 +291,8 @@ impl Profile {
         profile.faults_us = random.between(4_000_000, 10_000_000);
         profile.brokers = random.between(1, 4) as i32;
         if profile.brokers < 3 {
-            // docs/explanation/guarantees.md: "With default settings and three replicas, no damage to one broker's disk loses an
-            // acknowledged record"
+            // docs/explanation/guarantees.md: "With default settings and three replicas, no damage
+            // to one broker's disk loses an acknowledged record"
             profile.voters = 1;
             profile.repeats_damage = false;
             profile.weights.retain(|(fault, _)| *fault != Fault::DiskDamage);

@@ -326,7 +326,8 @@ impl World {
         while !self.is_over {
             self.next_step().await?;
         }
-        // docs/explanation/guarantees.md: "The simulator does not recover a cluster that it has upgraded"
+        // docs/explanation/guarantees.md: "The simulator does not recover a cluster that it has
+        // upgraded"
         let is_upgraded = self.invariants.newest.image.cluster_version() > ClusterVersion::NEWEST;
         if self.profile.has_disaster && !is_upgraded && self.coverage.count(Branch::Healed) > 0 {
             self.run_disaster().await?;

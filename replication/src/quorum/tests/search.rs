@@ -55,8 +55,9 @@ struct State {
     delayed: Option<Batch>,
     /// Only one disk is damaged.
     has_damage: bool,
-    /// The exception in `docs/explanation/guarantees.md`: "an unmarked old copy of a disk cannot be recognised
-    /// while every broker with newer data is down". It excuses no second leader in a term.
+    /// The exception in `docs/explanation/guarantees.md`: "an unmarked old copy of a disk cannot be
+    /// recognised while every broker with newer data is down". It excuses no second leader in a
+    /// term.
     has_unmarked_copy: bool,
 }
 

@@ -30,7 +30,8 @@ const NAME: &str = "only an active deletion rule removes records";
 /// docs/explanation/guarantees.md: "A changed setting stops deletions within a second."
 const REPLACED_RULE_MS_MAX: i64 = 1_000;
 
-/// Delays and pauses make the cluster time late. docs/explanation/guarantees.md allows clocks to differ by this much.
+/// Delays and pauses make the cluster time late. docs/explanation/guarantees.md allows clocks to
+/// differ by this much.
 const CLUSTER_TIME_ERROR_MS_MAX: i64 = 30_000;
 
 type Replica = (TopicIdPartition, BrokerId);
@@ -181,7 +182,8 @@ impl DeletionRules {
 
     /// Checks a new start in the metadata. Its commit can be late, so each rule that the topic ever had counts.
     ///
-    /// docs/explanation/guarantees.md: "A deletion or a part of a compaction that has begun is completed."
+    /// docs/explanation/guarantees.md: "A deletion or a part of a compaction that has begun is
+    /// completed."
     pub(super) fn check_start(
         &self,
         tp: TopicIdPartition,
@@ -231,7 +233,8 @@ impl DeletionRules {
     /// The earliest time that a broker may store now.
     fn cluster_ms(&self, seen: &Seen) -> i64 {
         if !seen.has_cluster_time {
-            // docs/explanation/guarantees.md: "It uses its own clock until a majority has agreed on a time since its start."
+            // docs/explanation/guarantees.md: "It uses its own clock until a majority has agreed on
+            // a time since its start."
             return seen.wall_ms;
         }
         let minority = seen.metadata.status.membership.voters.len() / 2;

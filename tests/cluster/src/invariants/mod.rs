@@ -457,8 +457,8 @@ impl Invariants {
 
     /// Whether a violation shows a loss that a scripted test has caused. The simulator has stricter rules.
     ///
-    /// docs/explanation/guarantees.md: "You give up the promise with `acks=1`, `min.insync.replicas=1`, `write.caching=true` or an
-    /// unclean election."
+    /// docs/explanation/guarantees.md: "You give up the promise with `acks=1`,
+    /// `min.insync.replicas=1`, `write.caching=true` or an unclean election."
     /// docs/explanation/guarantees.md: "Records that only these two disks had can be gone."
     pub(crate) fn is_unpromised_loss(&self, tp: TopicIdPartition, violation: &Violation) -> bool {
         let Some(partition) = self.newest.image.partition(&tp) else { return false };
@@ -473,7 +473,8 @@ impl Invariants {
 
     /// The same for the metadata.
     ///
-    /// docs/explanation/guarantees.md: "So the old machines of a majority of the voters can form a second cluster"
+    /// docs/explanation/guarantees.md: "So the old machines of a majority of the voters can form a
+    /// second cluster"
     pub(crate) fn is_unpromised_loss_of_metadata(&self, violation: &Violation) -> bool {
         is_about_quorum(violation) && self.quorum.has_lost_majority()
     }

@@ -165,7 +165,8 @@ impl Replicas {
     /// Whether a replica on a damaged disk is in doubt, or cannot know that it should be.
     pub(super) fn is_in_doubt(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
         let has_doubt = self.get(tp, id).is_none_or(|log| log.has_doubt);
-        // docs/explanation/guarantees.md: "After a crash before the next checkpoint, they are in doubt again."
+        // docs/explanation/guarantees.md: "After a crash before the next checkpoint, they are in
+        // doubt again."
         let has_returned =
             self.get(tp, id).is_some_and(|log| log.may_regain_doubt && log.has_stored_doubt);
         has_returned

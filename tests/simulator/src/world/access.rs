@@ -131,7 +131,8 @@ fn right(user: &str, topic: &str) -> Acl {
 /// The ACL of `allowed` at the start of a round. No two are equal, so a late deletion from an
 /// earlier round does not match the current one.
 fn allowed_right(round: u64) -> Acl {
-    // docs/explanation/guarantees.md: "An administrative request that a client has given up or repeated can still take effect later"
+    // docs/explanation/guarantees.md: "An administrative request that a client has given up or
+    // repeated can still take effect later"
     let rights: [Acl; ROUNDS as usize + 1] = [
         right("allowed", TOPIC),
         right("allowed", "*"),
@@ -244,7 +245,8 @@ impl Intruder {
 
     /// Whether the metadata allows `denied`, because the deletion of an earlier round has come late.
     fn has_lost_denial(&self) -> bool {
-        // docs/explanation/guarantees.md: "An administrative request that a client has given up or repeated can still take effect later"
+        // docs/explanation/guarantees.md: "An administrative request that a client has given up or
+        // repeated can still take effect later"
         let denial = Acl { permission: Permission::Deny, ..right("denied", TOPIC) };
         !self.run.cluster.has_applied(|image| {
             let acls = &image.security().acls;

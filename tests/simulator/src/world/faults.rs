@@ -126,7 +126,8 @@ impl World {
             Fault::ClockJump => {
                 self.coverage.hit(Branch::ClockJump);
                 self.damages.last_copies.on_expiry();
-                // docs/explanation/guarantees.md: "A log forgets a producer after `producer.id.expiration.ms` (one day)."
+                // docs/explanation/guarantees.md: "A log forgets a producer after
+                // `producer.id.expiration.ms` (one day)."
                 let hours = i64::try_from(self.random.below(21)).expect("it is small") - 10;
                 let skew_ms = self.simulation.wall_skew_ms(target) + hours * 3_600_000;
                 self.simulation.set_wall_skew(target, skew_ms.clamp(-SKEW_MS_MAX, SKEW_MS_MAX));

@@ -79,8 +79,9 @@ impl World {
         let is_outdated = self.is_exit_after_upgrade(index, exit);
         let machine = &self.machines[index];
         self.trace.line(self.now_us, format_args!("{} exits: {exit:?}", machine.id));
-        // `docs/explanation/guarantees.md`: a replaced directory "needs `varve storage mark-restored` to return". That
-        // includes a backup from before an empty disk, if the address has changed too.
+        // `docs/explanation/guarantees.md`: a replaced directory "needs `varve storage
+        // mark-restored` to return". That includes a backup from before an empty disk, if the
+        // address has changed too.
         let is_replaced = self.profile.changes_addresses
             && self.damages.has(index)
             && machine.disk.files().iter().any(|file| file == varve_storage::REPLACED_FILE);

@@ -29,7 +29,8 @@ impl Replicas {
         let (id, is_damaged) = (seen.id, self.damaged.contains_key(&seen.id));
         let written = self.written.entry(tp).or_default();
         let is_compacted = compaction.is_compacted(tp);
-        // docs/explanation/guarantees.md: "If one of them is lost or old too, it copies the whole log from the leader."
+        // docs/explanation/guarantees.md: "If one of them is lost or old too, it copies the whole
+        // log from the leader."
         let may_have_old_segment = is_damaged && view.doubt.is_some() && view.isr.is_none();
         let (had_derived, mut has_derived) = (log.has_derived, false);
         let mut from = |from: i64| {

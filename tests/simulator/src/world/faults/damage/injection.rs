@@ -171,7 +171,8 @@ impl World {
         damage.cached_until_us = self.now_us + self.random.skewed(500_000);
         machine.on_damaged(damage.may_hide_records, &mut self.invariants);
         self.damages.disks.insert(index, damage);
-        // docs/explanation/guarantees.md: "You give up the promise with `acks=1`, `min.insync.replicas=1`"
+        // docs/explanation/guarantees.md: "You give up the promise with `acks=1`,
+        // `min.insync.replicas=1`"
         let image = self.invariants.newest.image.clone();
         for topic in FRAGILE_TOPICS.iter().filter_map(|name| image.topic(name)) {
             for (tp, partition) in topic.topic_id_partitions().zip(&topic.partitions) {

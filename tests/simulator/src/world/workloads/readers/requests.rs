@@ -69,7 +69,8 @@ impl World {
         }
         let mut unread = None;
         for (tp, end) in self.readers.ends.clone() {
-            // docs/explanation/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
+            // docs/explanation/guarantees.md: "The new cluster later deletes the objects that only
+            // the former one needs."
             if self.cluster.bucket().may_lack_objects()
                 && let Some(partition) = self.invariants.newest.image.partition(&tp)
             {
@@ -102,7 +103,8 @@ impl World {
             FetchTopic { topic_id: tp.topic_id, partitions: vec![partition], ..Default::default() };
         let administrator = &self.clients.administrator;
         // A coordinator never ends a transaction that its log has lost.
-        // docs/explanation/guarantees.md: "You give up the promise with `acks=1`, `min.insync.replicas=1`"
+        // docs/explanation/guarantees.md: "You give up the promise with `acks=1`,
+        // `min.insync.replicas=1`"
         let can_end_transactions =
             administrator.coordinator_partitions.iter().all(|tp| self.invariants.has_history(*tp));
         let is_read_committed =

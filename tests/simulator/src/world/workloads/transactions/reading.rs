@@ -87,7 +87,8 @@ impl World {
 
     /// Checks all transactions, once the cluster is stable.
     pub(crate) fn check_transactions(&mut self) -> CheckResult {
-        // docs/explanation/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
+        // docs/explanation/guarantees.md: "The new cluster later deletes the objects that only the
+        // former one needs."
         let may_lack_objects = self.profile.tiers_all && self.cluster.bucket().may_lack_objects();
         if !self.profile.transactions || self.has_lost_transactions() || may_lack_objects {
             return Ok(());

@@ -324,7 +324,8 @@ impl World {
         let can_abort = !matches!(step, Some(Step::Init { .. } | Step::End { .. }));
         if error.is_none() {
             producer.connections = None;
-            // docs/explanation/guarantees.md: "A late TxnOffsetCommit arrives after the next transaction has added the group".
+            // docs/explanation/guarantees.md: "A late TxnOffsetCommit arrives after the next
+            // transaction has added the group".
             producer.needs_epoch |= matches!(step, Some(Step::CommitOffset { .. }));
         }
         match error {
