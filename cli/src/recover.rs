@@ -190,7 +190,7 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     }
     if plan.partitions.iter().any(|partition| partition.loss == Loss::Damaged) {
         text += "\nWARNING: the newest log of a partition is damaged. If no other replica can repair it, \
-                 follow \"Recover from corrupt data\" in docs/tasks/operations.md afterwards.";
+                 follow docs/tasks/recovery/corrupt-data.md afterwards.";
     }
     if plan.was_tiered {
         text += "\nWARNING: this plan does not read the bucket, so varve cluster restore may lose less. Before you \

@@ -490,9 +490,7 @@ fn explain_refused_trim(error: &AdminError) -> String {
         Some(ErrorCode::InvalidTopicException) => "an internal topic cannot be trimmed",
         _ => return error.to_string(),
     };
-    format!(
-        "{reason}; if records are corrupt, see \"Recover from corrupt data\" in docs/tasks/operations.md"
-    )
+    format!("{reason}; if records are corrupt, see docs/tasks/recovery/corrupt-data.md")
 }
 
 /// Creates an operation from a value.

@@ -218,7 +218,7 @@ impl fmt::Display for Condition {
             Self::UnreadableLogs { count } => write!(
                 f,
                 "has unreadable records in {count} partition{}; if other replicas do not repair \
-                 them, see \"Recover from corrupt data\" in docs/tasks/operations.md",
+                 them, see docs/tasks/recovery/corrupt-data.md",
                 plural(count)
             ),
             Self::FailedCompactions { count } => write!(

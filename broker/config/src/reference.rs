@@ -33,11 +33,11 @@ This page lists the settings of [brokers](#broker-settings) and of [topics](#top
 ## Broker settings
 
 A broker reads these settings from a TOML file: `varve broker -c varve.toml`. \
-[Operations](../tasks/operations.md#change-the-configuration) describes other sources, such as environment variables. \
+[Change the configuration](../tasks/operations/change-configuration.md) describes other sources, such as environment variables. \
 `config/varve.toml` in the repository contains all keys with their defaults.
 
 Some keys are marked as the first value of a cluster setting. They apply only when the cluster is created. \
-Later, change them with [`varve cluster config set`](../tasks/operations.md#change-the-configuration).
+Later, change them with [`varve cluster config set`](../tasks/operations/change-configuration.md).
 
 Sizes are written as `\"64MiB\"` or as a number of bytes, durations as `\"7d\"` or as a number of milliseconds.
 ";

@@ -470,7 +470,7 @@ impl Case<'_> {
                     "corrupt-records",
                     format!("{}/{} has corrupt records at offset {offset}", at.topic, at.partition),
                 );
-                let advice = "see \"Recover from corrupt data\" in docs/tasks/operations.md";
+                let advice = "see docs/tasks/recovery/corrupt-data.md";
                 findings.push(
                     finding
                         .since(lag.stalled_since_ms)

@@ -98,7 +98,7 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
                 "{name} has no leader, because no running replica is known to have all its records"
             ),
         );
-        let advice = "see \"Recover a partition without a leader\" in docs/tasks/operations.md";
+        let advice = "see docs/tasks/recovery/leaderless-partition.md";
         findings.push(
             finding.since(changed_ms).next(advice, format!("varve cluster events --topic {topic}")),
         );
@@ -126,7 +126,7 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
             "corrupt-records",
             format!("broker {id} has corrupt records, which may be in {name}"),
         );
-        let advice = "see \"Recover from corrupt data\" in docs/tasks/operations.md";
+        let advice = "see docs/tasks/recovery/corrupt-data.md";
         findings.push(finding.since(incident.since_ms).next(
             advice,
             format!("varve consume {topic} -p {} -o :end --meta-only", at.partition),

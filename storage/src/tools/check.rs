@@ -102,8 +102,8 @@ impl fmt::Display for Remedy {
             Self::NextStart => "the broker repairs this at its next start",
             Self::RestoreLog => {
                 "start the broker and remove nothing: it copies these records from any other \
-                 replica, and serves the rest; if no replica has them, see \"Recover from corrupt \
-                 data\" in docs/tasks/operations.md"
+                 replica, and serves the rest; if no replica has them, see \
+                 docs/tasks/recovery/corrupt-data.md"
             }
             Self::RestoreShard => {
                 "start the broker and remove nothing: it keeps every intact record, and copies \

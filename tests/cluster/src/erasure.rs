@@ -1,5 +1,5 @@
-//! Once a purge reports that it is complete, no file and no object has its records. Source: "Erase
-//! records" in docs/tasks/operations.md.
+//! Once a purge reports that it is complete, no file and no object has its records. Source:
+//! docs/tasks/operations/erase-records.md.
 
 use varve_protocol::vocabulary::BrokerId;
 use varve_storage::{Disk, DiskFile, OpenMode, SimDisk};

@@ -77,10 +77,7 @@ impl fmt::Display for MoveReason {
 /// Why a partition cannot get a replica that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Obstacle {
-    #[error(
-        "it has no leader to copy from; see \"Recover a partition without a leader\" in \
-         docs/tasks/operations.md"
-    )]
+    #[error("it has no leader to copy from; see docs/tasks/recovery/leaderless-partition.md")]
     Leaderless,
     #[error(
         "no other broker can take a replica; add a broker, or lower the replication factor with \

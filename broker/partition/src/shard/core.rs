@@ -753,8 +753,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             partition = %tp, %corruption,
             next_readable_offset = corruption.next_offset.map(|offset| offset.0),
             "corrupt records found; the broker copies them from any running replica that has them, \
-             and serves all other records. If no replica has them, see \"Recover from corrupt \
-             data\" in docs/tasks/operations.md. Replace the disk if this happens again"
+             and serves all other records. If no replica has them, see \
+             docs/tasks/recovery/corrupt-data.md. Replace the disk if this happens again"
         );
         self.effects.push(Effect::CorruptionFound);
         self.step(&tp, Replica::on_log_changed);

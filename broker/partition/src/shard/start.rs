@@ -193,8 +193,8 @@ fn log_recovery(shard: ShardId, report: &RecoveryReport) {
         tracing::error!(
             %partition, offset = %corrupt_from, reason,
             "records are missing or corrupt; the broker copies them from any running replica that \
-             has them, and serves all other records. If no replica has them, see \"Recover from \
-             corrupt data\" in docs/tasks/operations.md"
+             has them, and serves all other records. If no replica has them, see \
+             docs/tasks/recovery/corrupt-data.md"
         );
     }
 }

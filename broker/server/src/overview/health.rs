@@ -121,7 +121,7 @@ impl fmt::Display for Warning {
             Self::VotersInOneRack { rack, count, total } => write!(
                 f,
                 "{count} of {total} voters are in rack {rack}, so its loss stops the cluster; see \
-                 \"Change the metadata quorum\" in docs/tasks/operations.md"
+                 docs/tasks/operations/change-quorum.md"
             ),
         }
     }

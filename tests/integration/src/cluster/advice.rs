@@ -1,5 +1,5 @@
 //! Each test damages data, follows the advice of the broker, of `varve storage check` or of
-//! `docs/tasks/operations.md`, and counts the records.
+//! the pages in `docs/tasks/recovery`, and counts the records.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -65,7 +65,7 @@ fn restore_a_segment_from_a_backup() {
     cluster.terminate_all();
     let (data, backup) = (data(&cluster, 1), back_up(&cluster, 1));
     let segment = corrupt_record(&data);
-    check_advice(&data, "Recover from corrupt data");
+    check_advice(&data, "docs/tasks/recovery/corrupt-data.md");
     cluster.restart_all();
     wait_for_corrupt_message(&cluster, 1);
     cluster.terminate_all();

@@ -1,4 +1,4 @@
-//! "Recover from the loss of most voters" in docs/tasks/operations.md.
+//! The procedure of docs/tasks/recovery/lost-voters.md.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! The procedures of docs/tasks/operations.md that restart, add and remove brokers, and move partitions.
+//! The procedures in docs/tasks/operations that restart, add and remove brokers, and move
+//! partitions.
 
 use serde_json::Value;
 use varve_harness::clock::wait_for;

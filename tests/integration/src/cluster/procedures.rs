@@ -1,8 +1,9 @@
-//! Each section of docs/tasks/operations.md has a test. This file lists them, and has those that fit nowhere
-//! else.
+//! Each page in docs/tasks/operations and docs/tasks/recovery has a test. This file lists them, and
+//! has those that fit nowhere else.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use varve_harness::clock::wait_for;
@@ -11,42 +12,71 @@ use varve_harness::ports::free_addresses;
 use varve_harness::process::{BrokerProcess, binary};
 
 use super::{order, order_json, start, varve};
+use crate::files::files_below;
 
-/// Each section, and a file below `tests` that follows it.
-const SECTIONS: [(&str, &str); 24] = [
-    ("Start a cluster", "integration/src/cluster/peer_transports.rs"),
-    ("Change the configuration", "integration/src/cluster/procedures.rs"),
-    ("Protect a topic", "integration/src/protection.rs"),
-    ("Give a broker memory", "suites/tenants"),
-    ("Monitor a cluster", "integration/src/metrics.rs"),
-    ("Undo an operation", "integration/src/cluster/undo.rs"),
-    ("Erase records", "integration/src/purge.rs"),
-    ("Find out what happened", "integration/src/cluster/procedures.rs"),
-    ("Sick brokers", "cluster/tests/cluster/sick_brokers.rs"),
-    ("Restart a broker", "integration/src/cluster/placement.rs"),
-    ("Upgrade a cluster", "suites/upgrade"),
-    ("Balance the cluster", "integration/src/cluster/placement.rs"),
-    ("Add or remove a broker", "integration/src/cluster/placement.rs"),
-    ("Replace a broker", "integration/src/cluster/placement.rs"),
-    ("Move partitions", "integration/src/cluster/placement.rs"),
-    ("Change the metadata quorum", "integration/src/cluster/procedures.rs"),
-    ("Change addresses", "integration/src/addresses.rs"),
-    ("Recover from a full disk", "integration/src/full_volume.rs"),
-    ("Run out of file descriptors", "integration/src/load.rs"),
-    ("Recover from corrupt data", "integration/src/cluster/advice.rs"),
-    ("Recover a partition without a leader", "integration/src/cluster/advice.rs"),
-    ("Recover from the loss of most voters", "integration/src/cluster/disasters.rs"),
-    ("Restore a data directory from a backup", "integration/src/cluster/advice.rs"),
-    ("Inspect data that is set aside", "integration/src/cluster/advice.rs"),
+/// Each page below `docs`, and a file below `tests` that follows it.
+const PAGES: [(&str, &str); 27] = [
+    ("tasks/operations/start-cluster.md", "integration/src/cluster/peer_transports.rs"),
+    ("tasks/operations/change-configuration.md", "integration/src/cluster/procedures.rs"),
+    ("tasks/operations/set-memory.md", "suites/tenants"),
+    ("tasks/operations/check-health.md", "integration/src/metrics.rs"),
+    ("tasks/operations/list-events.md", "integration/src/cluster/procedures.rs"),
+    ("tasks/operations/restart-broker.md", "integration/src/cluster/placement.rs"),
+    ("tasks/operations/upgrade-cluster.md", "suites/upgrade"),
+    ("tasks/operations/add-broker.md", "integration/src/cluster/placement.rs"),
+    ("tasks/operations/remove-broker.md", "integration/src/cluster/placement.rs"),
+    ("tasks/operations/replace-broker.md", "integration/src/cluster/placement.rs"),
+    ("tasks/operations/grow-cluster.md", "integration/src/cluster/procedures.rs"),
+    ("tasks/operations/move-partitions.md", "integration/src/cluster/placement.rs"),
+    ("tasks/operations/change-quorum.md", "integration/src/cluster/procedures.rs"),
+    ("tasks/operations/change-addresses.md", "integration/src/addresses.rs"),
+    ("tasks/operations/protect-topic.md", "integration/src/protection.rs"),
+    ("tasks/operations/erase-records.md", "integration/src/purge.rs"),
+    ("tasks/recovery/full-disk.md", "integration/src/full_volume.rs"),
+    ("tasks/recovery/file-descriptors.md", "integration/src/load.rs"),
+    ("tasks/recovery/corrupt-data.md", "integration/src/cluster/advice.rs"),
+    ("tasks/recovery/leaderless-partition.md", "integration/src/cluster/advice.rs"),
+    ("tasks/recovery/lost-metadata.md", "integration/src/cluster/advice.rs"),
+    ("tasks/recovery/lost-voters.md", "integration/src/cluster/disasters.rs"),
+    ("tasks/recovery/restore-directory.md", "integration/src/cluster/advice.rs"),
+    ("tasks/recovery/set-aside.md", "integration/src/cluster/advice.rs"),
+    ("reference/undo.md", "integration/src/cluster/undo.rs"),
+    ("explanation/sick-brokers.md", "cluster/tests/cluster/sick_brokers.rs"),
+    ("explanation/balancing.md", "integration/src/cluster/placement.rs"),
 ];
 
 #[test]
-fn each_section_has_a_test() {
-    let text = include_str!("../../../../docs/tasks/operations.md");
-    let sections = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("## ")));
-    assert_eq!(sections, SECTIONS.map(|(section, _)| section));
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests");
-    SECTIONS.iter().for_each(|(_, file)| assert!(tests.join(file).exists(), "{file}"));
+fn each_procedure_has_a_test() {
+    let listed = BTreeSet::from(PAGES.map(|(page, _)| root().join("docs").join(page)));
+    for folder in ["docs/tasks/operations", "docs/tasks/recovery"] {
+        for page in files_below(&root().join(folder)) {
+            assert!(listed.contains(&page), "{} has no test", page.display());
+        }
+    }
+    for (page, test) in PAGES {
+        assert!(root().join("docs").join(page).exists(), "{page}");
+        assert!(root().join("tests").join(test).exists(), "{test}");
+    }
+}
+
+/// The program parses the subcommands and options before `--help`, and runs nothing.
+#[test]
+fn the_commands_in_transcripts_exist() {
+    let mut count = 0;
+    for page in files_below(&root().join("docs/tasks")) {
+        let text = fs::read_to_string(&page).unwrap();
+        for line in text.lines().filter_map(|line| line.trim_start().strip_prefix("$ varve ")) {
+            let arguments = line.split(' ').take_while(|word| !["|", ">"].contains(word));
+            let (is_accepted, output) = varve(Command::new(binary()).args(arguments).arg("--help"));
+            assert!(is_accepted, "{}: varve {line}\n{output}", page.display());
+            count += 1;
+        }
+    }
+    assert!(count > 0);
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 #[test]

@@ -28,7 +28,6 @@ use varve_harness::process::binary;
 const README: &str = include_str!("../../../../README.md");
 const GETTING_STARTED: &str = include_str!("../../../../docs/tutorials/getting-started.md");
 const CLIENT_GUIDE: &str = include_str!("../../../../docs/tutorials/client.md");
-const OPERATIONS: &str = include_str!("../../../../docs/tasks/operations.md");
 const SECURITY: &str = include_str!("../../../../docs/tasks/security.md");
 /// The programs that contain the Rust blocks.
 const PROGRAMS: [&str; 6] = [
@@ -116,8 +115,8 @@ fn the_chapter_on_tiering_runs() {
 }
 
 #[test]
-fn the_configuration_in_the_operations_chapter_is_accepted() {
-    Reader::run(OPERATIONS, 1);
+fn the_configuration_that_starts_a_cluster_is_accepted() {
+    Reader::run(include_str!("../../../../docs/tasks/operations/start-cluster.md"), 1);
 }
 
 #[test]

@@ -109,7 +109,8 @@ impl World {
     }
 
     /// With `write.caching`, a power failure can leave only a corrupt copy of some records. Followers
-    /// cannot pass them until an operator deletes them, as docs/tasks/operations.md advises.
+    /// cannot pass them until an operator deletes them, as
+    /// docs/tasks/recovery/corrupt-data.md advises.
     fn give_up_lost_cached_records(&mut self) {
         let lost = self.invariants.newest.image.topic(CACHED_TOPIC).and_then(|topic| {
             let tp = topic.topic_id_partitions().next()?;

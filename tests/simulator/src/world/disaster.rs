@@ -1,5 +1,5 @@
 //! The end of some runs: the cluster loses most of its voters, or all its metadata, while it acknowledges records and
-//! has more faults. An operator then follows docs/tasks/operations.md.
+//! has more faults. An operator then follows docs/tasks/recovery/lost-voters.md.
 //!
 //! A recovery begins a new history of the quorum, so the invariants start again.
 
@@ -67,7 +67,7 @@ impl World {
             self.machines[index_of(*id)].disk = SimDisk::new(self.random.draw());
             self.start_now(*id);
         }
-        // docs/tasks/operations.md: "The plan knows only what the survivors know."
+        // docs/tasks/recovery/lost-voters.md: "The plan knows only what the survivors know."
         let is_informed = survivors.iter().any(|id| informed.contains(id));
         let keeps_all = kind == Branch::AllMetadataLost && unnamed.is_empty();
         let has_logins = self.profile.has_logins;
@@ -298,7 +298,8 @@ fn has_recovered(run: &Run) -> bool {
 }
 
 fn lacks_objects(run: &Run, partition: &PartitionImage) -> bool {
-    // docs/explanation/guarantees.md: "The new cluster later deletes the objects that only the former one needs."
+    // docs/explanation/guarantees.md: "The new cluster later deletes the objects that only the
+    // former one needs."
     run.cluster.bucket().may_lack_objects()
         && partition.remote.lost_start < partition.remote.lost_end
 }

@@ -1,7 +1,8 @@
 //! A frozen broker is replaced by one with an empty disk, and its process then continues. It must exit, and must
 //! not disturb its successor. The invariants do not observe it, but they see its effects on all other brokers.
 //!
-//! docs/tasks/operations.md: "Such a process exits when it reaches a broker that knows its successor."
+//! docs/tasks/operations/replace-broker.md: "Such a process exits when it reaches a broker that
+//! knows its successor."
 
 use varve_protocol::vocabulary::{BrokerId, DirectoryId};
 use varve_test::coverage::Branch;

@@ -155,8 +155,9 @@ impl World {
                 let chosen = &partition.chosen_replicas;
                 pinned_on.clone_from(if chosen.is_empty() { &target } else { chosen });
             }
-            // docs/tasks/operations.md: "The controller moves it only off a broker that is drained or
-            // gone." A late request can allow that after the faults. `imbalance` checks the return.
+            // docs/tasks/operations/move-partitions.md: "The controller moves it only off a broker
+            // that is drained or gone." A late request can allow that after the faults.
+            // `imbalance` checks the return.
             let has_moved = pinned_on.iter().zip(&target).any(|(chosen, actual)| {
                 chosen != actual && !newest.replaceable.contains(&(tp, *chosen))
             });
@@ -200,7 +201,8 @@ fn imbalance(image: &MetadataImage) -> Option<String> {
     }
     let leaders = |id| partitions(image).filter(|it| it.replicas[0] == id).count();
     let is_uneven = |high: usize, low: usize| high > low + 1 && 20 * (high - low) > high + low;
-    // docs/explanation/guarantees.md: "The balancer leaves partitions with uploaded records in place."
+    // docs/explanation/guarantees.md: "The balancer leaves partitions with uploaded records in
+    // place."
     let is_movable = |partition: &&PartitionImage| {
         let needs_own_logs =
             !image.bucket().problem.is_empty() && partition.remote.served().has_records();
