@@ -60,11 +60,12 @@ class ControlPlane:
         self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--cert-dir={folder}/certs",
                    f"--advertise-address={GATEWAY}", "--service-cluster-ip-range=10.78.0.0/24", f"--token-auth-file={tokens}",
                    f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
-                   "--service-account-issuer=test", "--disable-admission-plugins=TaintNodesByCondition,ServiceAccount",
+                   "--service-account-issuer=test", "--disable-admission-plugins=TaintNodesByCondition",
                    "--feature-gates=PodTopologyLabelsAdmission=true")
         wait_for("the API server", lambda: self.call("/readyz")[0] == 200)
         options = (f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0")
-        self.start("kube-controller-manager", *options, "--controllers=statefulset,disruption,persistentvolume-binder")
+        self.start("kube-controller-manager", *options,
+                   "--controllers=statefulset,disruption,persistentvolume-binder,garbagecollector")
         self.start("kube-scheduler", *options)
 
     def start(self, *command):
@@ -158,6 +159,7 @@ class Container:
         self.plane, self.pod = kubelet.plane, pod
         self.spec, = pod["spec"]["containers"]
         self.id, self.address = f"{pod['metadata']['name']}.{number}", f"10.77.0.{number}"
+        self.objects = f"/api/v1/namespaces/{pod['metadata']['namespace']}"
         self.is_started = self.is_ready = False
         self.next_probe = self.missed_probes = 0
         self.bundle = self.plane.folder / self.id
@@ -196,6 +198,8 @@ class Container:
         metadata, values = self.pod["metadata"], {}
         fields = {"metadata.name": metadata["name"],
                   **{f"metadata.labels['{name}']": value for name, value in metadata["labels"].items()}}
+        for source in self.spec.get("envFrom", []):
+            values |= {name: value.decode() for name, value in self.secret(source["secretRef"]["name"]).items()}
         for variable in self.spec["env"]:
             if "valueFrom" in variable:
                 values[variable["name"]] = fields.get(variable["valueFrom"]["fieldRef"]["fieldPath"], "")
@@ -203,19 +207,21 @@ class Container:
                 values[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda it: values.get(it[1], it[0]), variable["value"])
         return values
 
+    def secret(self, name):
+        data = self.plane.api(f"{self.objects}/secrets/{name}")["data"]
+        return {key: base64.b64decode(value) for key, value in data.items()}
+
     def volume(self, volume, group):
         """The directory of a volume. As in Kubernetes, it belongs to root and to the pod's fsGroup."""
-        objects = f"/api/v1/namespaces/{self.pod['metadata']['namespace']}"
         directory, files = self.bundle / volume["name"], {}
         if source := volume.get("persistentVolumeClaim"):
-            name = self.plane.api(f"{objects}/persistentvolumeclaims/{source['claimName']}")["spec"]["volumeName"]
+            name = self.plane.api(f"{self.objects}/persistentvolumeclaims/{source['claimName']}")["spec"]["volumeName"]
             directory = pathlib.Path(self.plane.api(f"/api/v1/persistentvolumes/{name}")["spec"]["hostPath"]["path"])
         elif source := volume.get("configMap"):
-            data = self.plane.api(f"{objects}/configmaps/{source['name']}")["data"]
+            data = self.plane.api(f"{self.objects}/configmaps/{source['name']}")["data"]
             files = {it["path"]: data[it["key"]].encode() for it in source["items"]}
         elif source := volume["secret"]:
-            data = self.plane.api(f"{objects}/secrets/{source['secretName']}")["data"]
-            files = {name: base64.b64decode(value) for name, value in data.items()}
+            files = self.secret(source["secretName"])
         output("install", "-d", "-m", "2775", "-g", group, directory)
         for name, content in files.items():
             (directory / name).parent.mkdir(exist_ok=True)

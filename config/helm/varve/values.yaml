@@ -11,6 +11,21 @@ voters: 3
 config: ""
 # Further Secrets for `config`. Each is mounted at /run/secrets/NAME.
 extraSecrets: []
+# Variables of the brokers, as in a pod. One in `env` replaces the chart's variable with the same name.
+env: []
+# For example the keys of a bucket: [{secretRef: {name: bucket}}].
+envFrom: []
+# Further volumes and their mounts, as in a pod.
+extraVolumes: []
+extraVolumeMounts: []
+
+# The service account of the pods. It gets no rights in Kubernetes.
+serviceAccount:
+  create: true
+  # The default is the name of the release, or "default" with create=false.
+  name: ""
+  # For workload identity, such as eks.amazonaws.com/role-arn.
+  annotations: {}
 
 # The volume of each broker. Kubernetes does not let you change these values later.
 storage:
@@ -58,5 +73,8 @@ requireZones: false
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# Labels of all objects, including the pods.
+labels: {}
+podLabels: {}
 podAnnotations: {}
 clusterDomain: cluster.local

@@ -1,6 +1,20 @@
-{{- define "varve.labels" -}}
+{{/* Kubernetes does not let an upgrade change these labels. */}}
+{{- define "varve.selector" -}}
 app.kubernetes.io/name: varve
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "varve.labels" -}}
+{{ include "varve.labelsWith" (list . dict) }}
+{{- end }}
+
+{{/* Takes a list of the context and further labels. */}}
+{{- define "varve.labelsWith" -}}
+{{ merge (include "varve.selector" (first .) | fromYaml) (last . | default dict) ((first .).Values.labels | default dict) | toYaml }}
+{{- end }}
+
+{{- define "varve.serviceAccount" -}}
+{{ .Values.serviceAccount.name | default (ternary .Release.Name "default" .Values.serviceAccount.create) }}
 {{- end }}
 
 {{/* The DNS name of the Service for the first connection of a client. */}}

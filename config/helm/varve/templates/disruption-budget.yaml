@@ -6,4 +6,4 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{- include "varve.labels" . | nindent 6 }}
+    matchLabels: {{- include "varve.selector" . | nindent 6 }}

@@ -3,11 +3,10 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ .Release.Name }}
-  labels: {{- include "varve.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+  labels: {{- include "varve.labelsWith" (list . .Values.monitoring.labels) | nindent 4 }}
 spec:
   selector:
-    matchLabels: {{- include "varve.labels" . | nindent 6 }}
+    matchLabels: {{- include "varve.selector" . | nindent 6 }}
       app.kubernetes.io/component: brokers
   endpoints:
     - port: http
@@ -34,8 +33,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ .Release.Name }}
-  labels: {{- include "varve.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+  labels: {{- include "varve.labelsWith" (list . .Values.monitoring.labels) | nindent 4 }}
 spec: {{- .Files.Get "alerts.yml" | nindent 2 }}
 {{- end }}
 {{- end }}

@@ -4,7 +4,7 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- include "varve.labels" . | nindent 4 }}
 spec:
-  selector: {{- include "varve.labels" . | nindent 4 }}
+  selector: {{- include "varve.selector" . | nindent 4 }}
   ports:
     - {name: kafka, port: 9092}
     - {name: http, port: 9644}
@@ -13,13 +13,12 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-brokers
-  labels: {{- include "varve.labels" . | nindent 4 }}
-    app.kubernetes.io/component: brokers
+  labels: {{- include "varve.labelsWith" (list . (dict "app.kubernetes.io/component" "brokers")) | nindent 4 }}
 spec:
   clusterIP: None
   # Brokers must find each other before they are ready.
   publishNotReadyAddresses: true
-  selector: {{- include "varve.labels" . | nindent 4 }}
+  selector: {{- include "varve.selector" . | nindent 4 }}
   ports:
     - {name: kafka, port: 9092}
     - {name: internal, port: 9192}

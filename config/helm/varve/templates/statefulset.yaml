@@ -2,6 +2,8 @@
 {{- fail "replicas is below voters, so the cluster could not start; for a single broker, set voters=1" }}
 {{- end }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.security.enabled }}
+{{- $userVariables := dict }}
+{{- range .Values.env }}{{ $_ := set $userVariables .name . }}{{ end }}
 {{- $secrets := dict }}
 {{- range .Values.extraSecrets }}{{ $_ := set $secrets . . }}{{ end }}
 {{- if .Values.security.enabled }}
@@ -23,14 +25,18 @@ spec:
   # No broker is ready without the others. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{- include "varve.labels" . | nindent 6 }}
+    matchLabels: {{- include "varve.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "varve.labels" . | nindent 8 }}
+      labels: {{- include "varve.labelsWith" (list . .Values.podLabels) | nindent 8 }}
       annotations:
         checksum/config: {{ include (print .Template.BasePath "/config.yaml") . | sha256sum }}
+        # A pod gets its cloud identity when it is created.
+        checksum/service-account: {{ toJson .Values.serviceAccount.annotations | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
+      serviceAccountName: {{ include "varve.serviceAccount" . }}
+      # Brokers do not use the API of Kubernetes. Workload identity mounts a token of its own.
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 60
@@ -52,40 +58,32 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: {{- include "varve.labels" . | nindent 18 }}
+                matchLabels: {{- include "varve.selector" . | nindent 18 }}
       {{- end }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.requireZones }}
           labelSelector:
-            matchLabels: {{- include "varve.labels" . | nindent 14 }}
+            matchLabels: {{- include "varve.selector" . | nindent 14 }}
       containers:
         - name: varve
           image: {{ required "set image to the varve image in your registry" .Values.image | quote }}
           args: [broker, -c, /etc/varve/varve.toml]
           env:
-            - name: VARVE_NODE__POD_NAME
-              valueFrom:
-                fieldRef: {fieldPath: metadata.name}
-            # Empty unless Kubernetes copies this label from the node.
-            - name: VARVE_RACK
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
-            - name: VARVE_LISTENERS__KAFKA__ADVERTISED
-              value: $(VARVE_NODE__POD_NAME).{{ include "varve.headless" . }}:9092
-            {{- with .Values.outside.domain }}
-            - name: VARVE_LISTENERS__OUTSIDE__ADVERTISED
-              value: $(VARVE_NODE__POD_NAME).{{ . }}:9094
+            {{- /* A variable can refer only to earlier ones, so a replacement keeps the position. */}}
+            {{- range include "varve.env" . | fromYamlArray }}
+            - {{ get $userVariables .name | default . | toJson }}
+            {{- $_ := unset $userVariables .name }}
             {{- end }}
-            {{- if .Values.security.enabled }}
-            # For commands in `kubectl exec`.
-            - {name: VARVE_BROKERS, value: "tls://$(VARVE_LISTENERS__KAFKA__ADVERTISED)"}
-            - {name: VARVE_CA, value: /run/secrets/tls/ca.crt}
-            - {name: VARVE_USER, value: admin}
-            - {name: VARVE_PASSWORD_FILE, value: /run/secrets/admin/password}
+            {{- range .Values.env }}
+            {{- if hasKey $userVariables .name }}
+            - {{ toJson . }}
             {{- end }}
+            {{- end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
             - {name: kafka, containerPort: 9092}
             - {name: internal, containerPort: 9192}
@@ -116,6 +114,7 @@ spec:
             {{- range $name, $_ := $secrets }}
             - {name: secret-{{ $name | replace "." "-" }}, mountPath: /run/secrets/{{ $name }}, readOnly: true}
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: config
           configMap:
@@ -127,6 +126,7 @@ spec:
         - name: secret-{{ $name | replace "." "-" }}
           secret: {secretName: {{ $secret }}, defaultMode: 0440}
         {{- end }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - metadata:
         name: data
