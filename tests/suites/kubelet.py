@@ -20,13 +20,20 @@ import urllib.request
 
 from distribution import output, wait_for
 
-GATEWAY = "10.77.0.1"
+# For each IP family, the form of the addresses on the network of the pods. Number 1 is the node.
+ADDRESSES = {"IPv4": "10.77.0.{}", "IPv6": "fd77::{}"}
+GATEWAY = ADDRESSES["IPv4"].format(1)
 # A new pod reaches other pods only after this time. Otherwise it would catch up before any probe, even a wrong one.
 NETWORK_DELAY_SECONDS = 6
 SERVER = "https://127.0.0.1:6443"
 # Like a kubelet, the probes do not verify certificates.
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}),
                                      urllib.request.HTTPSHandler(context=ssl._create_unverified_context()))
+
+
+def host(address):
+    """An address as it stands before a port."""
+    return f"[{address}]" if ":" in address else address
 
 
 def request(url, method="GET", body=None, headers=(), seconds=30):
@@ -45,8 +52,9 @@ class ControlPlane:
 
     def __init__(self, folder):
         self.folder, self.token = folder, secrets.token_hex()
-        output("ip", "link", "add", "pods", "type", "bridge")
+        output("ip", "link", "add", "pods", "address", "02:00:00:00:00:01", "type", "bridge", "mcast_snooping", "0")
         output("ip", "address", "add", f"{GATEWAY}/24", "dev", "pods")
+        output("ip", "address", "add", f"{ADDRESSES['IPv6'].format(1)}/64", "dev", "pods", "nodad")
         output("ip", "link", "set", "pods", "up")
         key, tokens, config = folder / "accounts.key", folder / "tokens.csv", folder / "kubeconfig"
         output("openssl", "genrsa", "-out", key, "2048")
@@ -58,7 +66,8 @@ class ControlPlane:
         output("kubectl", "config", "use-context", "test")
         self.start("etcd", "--data-dir=/run/etcd")
         self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--cert-dir={folder}/certs",
-                   f"--advertise-address={GATEWAY}", "--service-cluster-ip-range=10.78.0.0/24", f"--token-auth-file={tokens}",
+                   f"--advertise-address={GATEWAY}", "--service-cluster-ip-range=10.78.0.0/24,fd78::/112",
+                   f"--token-auth-file={tokens}",
                    f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
                    "--service-account-issuer=test", "--disable-admission-plugins=TaintNodesByCondition",
                    "--feature-gates=PodTopologyLabelsAdmission=true")
@@ -99,6 +108,8 @@ class Kubelet(threading.Thread):
         super().__init__(daemon=True)
         self.plane, self.dist = plane, dist
         self.containers = {}
+        # The IP families of the pods in each namespace.
+        self.families = {}
         self.before_stop = lambda container: None
         # Crashes and failed liveness probes. No container is restarted.
         self.failures = []
@@ -122,7 +133,7 @@ class Kubelet(threading.Thread):
         metadata = pod["metadata"]
         path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}"
         if (container := self.containers.get(metadata["uid"])) is None:
-            container = self.containers[metadata["uid"]] = Container(self, pod, next(self.numbers))
+            container = self.containers[metadata["uid"]] = Container(self, pod)
         if "deletionTimestamp" in metadata:
             self.before_stop(container)
             self.failures += container.stop()
@@ -144,31 +155,53 @@ class Kubelet(threading.Thread):
                 is_selected = (pod["metadata"]["namespace"] == metadata["namespace"]
                                and spec.get("selector", {}).items() <= pod["metadata"]["labels"].items())
                 if is_selected and (container.is_ready or spec.get("publishNotReadyAddresses")):
-                    lines.append(f"{container.address} {name}")
+                    names = [name]
                     if spec["clusterIP"] == "None" and pod["spec"]["subdomain"] == metadata["name"]:
-                        lines.append(f"{container.address} {pod['spec']['hostname']}.{name}")
+                        names.append(f"{pod['spec']['hostname']}.{name}")
+                    lines += [f"{address} {name}" for family, address in container.network.addresses.items()
+                              if family in spec["ipFamilies"] for name in names]
         # Without truncation, so that no reader finds an empty file.
         with open(self.hosts, "r+") as hosts:
-            hosts.write("\n".join(lines).ljust(4095) + "\n")
+            hosts.write("\n".join(lines).ljust(16383) + "\n")
+
+
+class Network:
+    """The network namespace of a pod. Each one has new addresses."""
+
+    def __init__(self, kubelet, metadata):
+        number = next(kubelet.numbers)
+        self.name, self.metadata = f"{metadata['name']}.{number}", metadata
+        self.addresses = {family: ADDRESSES[family].format(number) for family in kubelet.families[metadata["namespace"]]}
+        output("ip", "netns", "add", self.name)
+        self.run("tee", "/proc/sys/net/ipv6/conf/default/accept_dad", input="0")
+        self.run("tee", "/proc/sys/net/ipv6/conf/all/disable_ipv6", input="0" if "IPv6" in self.addresses else "1")
+        output("ip", "link", "add", f"pod{number}", "master", "pods", "up", "type", "veth", "peer", "eth0", "netns", self.name)
+        self.run("ip", "-batch", "-", input="link set eth0 up\nlink set lo up\n" + "".join(
+            f"address add {address} peer {ADDRESSES[family].format(1)} dev eth0\n" for family, address in self.addresses.items()))
+
+    def connect(self):
+        """Adds the routes to other pods."""
+        for family in self.addresses:
+            subprocess.run(["ip", "-n", self.name, f"-{family[-1]}", "route", "add", "default", "dev", "eth0"])
+
+    def run(self, *command, **options):
+        return output("nsenter", f"--net=/run/netns/{self.name}", *command, **options)
 
 
 class Container:
-    """The only container of a pod. Each one has a new address."""
+    """The only container of a pod."""
 
-    def __init__(self, kubelet, pod, number):
+    def __init__(self, kubelet, pod):
         self.plane, self.pod = kubelet.plane, pod
         self.spec, = pod["spec"]["containers"]
-        self.id, self.address = f"{pod['metadata']['name']}.{number}", f"10.77.0.{number}"
+        self.network = Network(kubelet, pod["metadata"])
+        self.id = self.network.name
         self.objects = f"/api/v1/namespaces/{pod['metadata']['namespace']}"
         self.is_started = self.is_ready = False
         self.next_probe = self.missed_probes = 0
         self.bundle = self.plane.folder / self.id
         self.bundle.mkdir()
-        output("ip", "netns", "add", self.id)
-        output("ip", "link", "add", f"pod{number}", "master", "pods", "up", "type", "veth", "peer", "eth0", "netns", self.id)
-        ip = ["ip", "-n", self.id]
-        output(*ip, "-batch", "-", input=f"address add {self.address} peer {GATEWAY} dev eth0\nlink set eth0 up\nlink set lo up\n")
-        threading.Timer(NETWORK_DELAY_SECONDS, subprocess.run, [[*ip, "route", "add", "default", "dev", "eth0"]]).start()
+        threading.Timer(NETWORK_DELAY_SECONDS, self.network.connect).start()
         (self.bundle / "config.json").write_text(json.dumps(self.runtime_config(kubelet.dist, kubelet.hosts)))
         with open(self.bundle / "log", "w") as log:
             self.process = subprocess.Popen(["crun", "--cgroup-manager=disabled", "run", "--bundle", self.bundle, self.id],
@@ -233,7 +266,8 @@ class Container:
         """Requests a path from the port of the probes."""
         target = self.spec["readinessProbe"]["httpGet"]
         port, = (it["containerPort"] for it in self.spec["ports"] if it["name"] == target["port"])
-        return request(f"{target['scheme'].lower()}://{self.address}:{port}{path}", headers=headers, seconds=seconds)
+        address, *_ = self.network.addresses.values()
+        return request(f"{target['scheme'].lower()}://{host(address)}:{port}{path}", headers=headers, seconds=seconds)
 
     def probe(self):
         def passes(probe):

@@ -55,6 +55,11 @@ outside:
   tlsSecret: ""
   annotations: {}
   sourceRanges: []
+  # PreferDualStack asks for addresses of both families. Not every load balancer supports that.
+  ipFamilyPolicy: SingleStack
+
+# Brokers listen on IPv4 and IPv6, so they work in any cluster. Set false only for nodes whose kernel lacks IPv6.
+ipv6: true
 
 # A ServiceMonitor and a PrometheusRule for the Prometheus Operator.
 monitoring:

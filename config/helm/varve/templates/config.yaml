@@ -1,3 +1,5 @@
+{{- /* On Linux, a socket on [::] also accepts IPv4, even if the pod has no IPv6 address. */ -}}
+{{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -10,9 +12,9 @@ data:
     data_dir = "/var/lib/varve/data"
     cluster.service = "{{ include "varve.headless" . }}"
     cluster.service_voters = {{ .Values.voters }}
-    listeners.kafka.bind = "0.0.0.0:9092"
-    listeners.internal.bind = "0.0.0.0:9192"
-    http.bind = "0.0.0.0:9644"
+    listeners.kafka.bind = "{{ $any }}:9092"
+    listeners.internal.bind = "{{ $any }}:9192"
+    http.bind = "{{ $any }}:9644"
     http.hosts = ["{{ include "varve.bootstrap" . }}"]
     {{- if .Values.security.enabled }}
     security.admin_password_file = "/run/secrets/admin/password"
@@ -30,7 +32,7 @@ data:
     {{- end }}
     {{- if .Values.outside.domain }}
     {{- if not .Values.security.enabled }}{{ fail "outside.domain needs security.enabled" }}{{ end }}
-    listeners.outside.bind = "0.0.0.0:9094"
+    listeners.outside.bind = "{{ $any }}:9094"
     listeners.outside.auth = ["password"]
     listeners.outside.tls.cert = "/run/secrets/outside/tls.crt"
     listeners.outside.tls.key = "/run/secrets/outside/tls.key"

@@ -1,9 +1,11 @@
+{{- $families := ternary "PreferDualStack" "SingleStack" .Values.ipv6 -}}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "varve.labels" . | nindent 4 }}
 spec:
+  ipFamilyPolicy: {{ $families }}
   selector: {{- include "varve.selector" . | nindent 4 }}
   ports:
     - {name: kafka, port: 9092}
@@ -16,6 +18,7 @@ metadata:
   labels: {{- include "varve.labelsWith" (list . (dict "app.kubernetes.io/component" "brokers")) | nindent 4 }}
 spec:
   clusterIP: None
+  ipFamilyPolicy: {{ $families }}
   # Brokers must find each other before they are ready.
   publishNotReadyAddresses: true
   selector: {{- include "varve.selector" . | nindent 4 }}
@@ -37,6 +40,7 @@ metadata:
     {{- with $.Values.outside.annotations }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   type: LoadBalancer
+  ipFamilyPolicy: {{ $.Values.outside.ipFamilyPolicy }}
   # Keeps the addresses of clients, for ACLs and the audit log.
   externalTrafficPolicy: Local
   # A broker can lead partitions before it is ready.
