@@ -1,7 +1,8 @@
 """A Kubernetes cluster without a container engine: the real control plane, and a substitute for the kubelet.
 
 The substitute runs each scheduled pod with crun in a network namespace, and reports its probes. A hosts file
-replaces DNS and load balancers. Call all of this inside `distribution.sandbox`.
+replaces DNS and load balancers, and rules of nftables enforce network policies.
+Call all of this inside `distribution.sandbox`.
 """
 
 import base64
@@ -25,6 +26,8 @@ ADDRESSES = {"IPv4": "10.77.0.{}", "IPv6": "fd77::{}"}
 GATEWAY = ADDRESSES["IPv4"].format(1)
 # A new pod reaches other pods only after this time. Otherwise it would catch up before any probe, even a wrong one.
 NETWORK_DELAY_SECONDS = 6
+NAMESPACE_LABEL = "kubernetes.io/metadata.name"
+ANY_PEER = {"namespaceSelector": {}}
 SERVER = "https://127.0.0.1:6443"
 # Like a kubelet, the probes do not verify certificates.
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}),
@@ -110,6 +113,8 @@ class Kubelet(threading.Thread):
         self.containers = {}
         # The IP families of the pods in each namespace.
         self.families = {}
+        # The networks of clients. Network policies treat them as pods.
+        self.clients = []
         self.before_stop = lambda container: None
         # Crashes and failed liveness probes. No container is restarted.
         self.failures = []
@@ -127,6 +132,7 @@ class Kubelet(threading.Thread):
                 if "nodeName" in pod["spec"]:
                     self.sync(pod)
             self.write_hosts()
+            self.enforce_policies()
             time.sleep(0.3)
 
     def sync(self, pod):
@@ -143,6 +149,14 @@ class Kubelet(threading.Thread):
             self.failures += container.probe()
             self.plane.api(f"{path}/status", "PATCH", {"status": {
                 "phase": "Running", "conditions": [{"type": "Ready", "status": str(container.is_ready)}]}})
+
+    def enforce_policies(self):
+        policies = self.plane.api("/apis/networking.k8s.io/v1/networkpolicies")["items"]
+        networks = [container.network for container in self.containers.values()]
+        for network in networks:
+            own = [policy for policy in policies
+                   if network.is_selected({"podSelector": policy["spec"]["podSelector"]}, policy["metadata"]["namespace"])]
+            network.filter(own, networks + self.clients)
 
     def write_hosts(self):
         lines = ["127.0.0.1 localhost"]
@@ -172,6 +186,7 @@ class Network:
         number = next(kubelet.numbers)
         self.name, self.metadata = f"{metadata['name']}.{number}", metadata
         self.addresses = {family: ADDRESSES[family].format(number) for family in kubelet.families[metadata["namespace"]]}
+        self.rules = []
         output("ip", "netns", "add", self.name)
         self.run("tee", "/proc/sys/net/ipv6/conf/default/accept_dad", input="0")
         self.run("tee", "/proc/sys/net/ipv6/conf/all/disable_ipv6", input="0" if "IPv6" in self.addresses else "1")
@@ -183,6 +198,30 @@ class Network:
         """Adds the routes to other pods."""
         for family in self.addresses:
             subprocess.run(["ip", "-n", self.name, f"-{family[-1]}", "route", "add", "default", "dev", "eth0"])
+
+    def is_selected(self, peer, namespace):
+        """Whether a peer of a policy in `namespace` matches this pod. Only `matchLabels` is supported."""
+        def matches(selector, labels):
+            return selector.get("matchLabels", {}).items() <= labels.items()
+        selector = peer.get("namespaceSelector", {"matchLabels": {NAMESPACE_LABEL: namespace}})
+        return (matches(selector, {NAMESPACE_LABEL: self.metadata["namespace"]})
+                and matches(peer.get("podSelector", {}), self.metadata["labels"]))
+
+    def filter(self, policies, networks):
+        """Applies the ingress rules of these policies. As in Kubernetes, the node reaches every port."""
+        def sources(addresses):
+            return [f"{'ip6' if ':' in address else 'ip'} saddr {address}" for address in addresses]
+        allowed = ["ct state established", "iif lo", "meta l4proto ipv6-icmp", *sources(form.format(1) for form in ADDRESSES.values())]
+        for rule in (rule for policy in policies for rule in policy["spec"]["ingress"]):
+            peers = [address for network in networks for address in network.addresses.values()
+                     if any(network.is_selected(peer, self.metadata["namespace"]) for peer in rule.get("from") or [ANY_PEER])]
+            ports = [f"{port['protocol'].lower()} dport {port['port']}" for port in rule.get("ports", [])]
+            allowed += [f"{source} {port}" for source in sources(peers) for port in ports or [""]]
+        rules = [*(f"{match} accept" for match in allowed), "reject"] if policies else []
+        if rules != self.rules:
+            self.run("nft", "-f", "-", input="\n".join([
+                "flush ruleset", "table inet pod {", "chain input {", "type filter hook input priority 0", *rules, "}", "}\n"]))
+            self.rules = rules
 
     def run(self, *command, **options):
         return output("nsenter", f"--net=/run/netns/{self.name}", *command, **options)

@@ -61,6 +61,17 @@ outside:
 # Brokers listen on IPv4 and IPv6, so they work in any cluster. Set false only for nodes whose kernel lacks IPv6.
 ipv6: true
 
+# Opens the internal port only to the brokers. The lists have the form of `from` in a NetworkPolicy.
+# An empty list admits nobody. The default admits the pods of the release's namespace.
+networkPolicy:
+  enabled: false
+  # Port 9092.
+  clients:
+    - podSelector: {}
+  # Port 9644: metrics and the console.
+  http:
+    - podSelector: {}
+
 # A ServiceMonitor and a PrometheusRule for the Prometheus Operator.
 monitoring:
   enabled: false
