@@ -50,6 +50,24 @@ def request(url, method="GET", body=None, headers=(), seconds=30):
         return 0, str(error)
 
 
+def secret_names(pod):
+    return {volume["secret"]["secretName"] for volume in pod["spec"]["volumes"] if "secret" in volume}
+
+
+def project(directory, files, mode):
+    """Replaces all files of a volume in one step, through a symbolic link, as the kubelet does."""
+    version = directory / f"..{time.monotonic_ns()}"
+    for name, content in files.items():
+        (version / name).parent.mkdir(parents=True, exist_ok=True)
+        (version / name).write_bytes(content)
+        (version / name).chmod(mode)
+    (directory / "..new").symlink_to(version.name)
+    (directory / "..new").rename(directory / "..data")
+    for name in {name.partition("/")[0] for name in files}:
+        if not (directory / name).is_symlink():
+            (directory / name).symlink_to(f"..data/{name}")
+
+
 class ControlPlane:
     """etcd, the API server, the controllers and the scheduler. kubectl and helm use them afterwards."""
 
@@ -93,6 +111,12 @@ class ControlPlane:
         status, text = self.call(path, method, body)
         assert status in (200, 201), f"{method} {path}: {status} {text}"
         return json.loads(text)
+
+    def secrets(self, namespace):
+        """The files of each Secret, without the records of Helm."""
+        found = self.api(f"/api/v1/namespaces/{namespace}/secrets?labelSelector=owner!=helm")["items"]
+        return {secret["metadata"]["name"]: {key: base64.b64decode(value) for key, value in secret.get("data", {}).items()}
+                for secret in found}
 
     def add_node(self, name, zone):
         labels = {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}
@@ -139,6 +163,8 @@ class Kubelet(threading.Thread):
         metadata = pod["metadata"]
         path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}"
         if (container := self.containers.get(metadata["uid"])) is None:
+            if "deletionTimestamp" in metadata or not secret_names(pod) <= self.plane.secrets(metadata["namespace"]).keys():
+                return
             container = self.containers[metadata["uid"]] = Container(self, pod)
         if "deletionTimestamp" in metadata:
             self.before_stop(container)
@@ -146,6 +172,7 @@ class Kubelet(threading.Thread):
             del self.containers[metadata["uid"]]
             self.plane.api(path, "DELETE", {"gracePeriodSeconds": 0})
         elif time.monotonic() >= container.next_probe:
+            container.update_secrets()
             self.failures += container.probe()
             self.plane.api(f"{path}/status", "PATCH", {"status": {
                 "phase": "Running", "conditions": [{"type": "Ready", "status": str(container.is_ready)}]}})
@@ -236,6 +263,7 @@ class Container:
         self.network = Network(kubelet, pod["metadata"])
         self.id = self.network.name
         self.objects = f"/api/v1/namespaces/{pod['metadata']['namespace']}"
+        self.secrets = self.plane.secrets(pod["metadata"]["namespace"])
         self.is_started = self.is_ready = False
         self.next_probe = self.missed_probes = 0
         self.bundle = self.plane.folder / self.id
@@ -271,7 +299,7 @@ class Container:
         fields = {"metadata.name": metadata["name"],
                   **{f"metadata.labels['{name}']": value for name, value in metadata["labels"].items()}}
         for source in self.spec.get("envFrom", []):
-            values |= {name: value.decode() for name, value in self.secret(source["secretRef"]["name"]).items()}
+            values |= {name: value.decode() for name, value in self.secrets[source["secretRef"]["name"]].items()}
         for variable in self.spec["env"]:
             if "valueFrom" in variable:
                 values[variable["name"]] = fields.get(variable["valueFrom"]["fieldRef"]["fieldPath"], "")
@@ -279,9 +307,13 @@ class Container:
                 values[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda it: values.get(it[1], it[0]), variable["value"])
         return values
 
-    def secret(self, name):
-        data = self.plane.api(f"{self.objects}/secrets/{name}")["data"]
-        return {key: base64.b64decode(value) for key, value in data.items()}
+    def update_secrets(self):
+        """Updates the volumes of changed Secrets. That of a deleted Secret keeps its files."""
+        found = self.secrets | self.plane.secrets(self.pod["metadata"]["namespace"])
+        for volume in self.pod["spec"]["volumes"]:
+            if (source := volume.get("secret")) and found[source["secretName"]] != self.secrets[source["secretName"]]:
+                project(self.bundle / volume["name"], found[source["secretName"]], source["defaultMode"])
+        self.secrets = found
 
     def volume(self, volume, group):
         """The directory of a volume. As in Kubernetes, it belongs to root and to the pod's fsGroup."""
@@ -293,12 +325,10 @@ class Container:
             data = self.plane.api(f"{self.objects}/configmaps/{source['name']}")["data"]
             files = {it["path"]: data[it["key"]].encode() for it in source["items"]}
         elif source := volume["secret"]:
-            files = self.secret(source["secretName"])
+            files = self.secrets[source["secretName"]]
         output("install", "-d", "-m", "2775", "-g", group, directory)
-        for name, content in files.items():
-            (directory / name).parent.mkdir(exist_ok=True)
-            (directory / name).write_bytes(content)
-            (directory / name).chmod(source["defaultMode"])
+        if files:
+            project(directory, files, source["defaultMode"])
         return directory
 
     def get(self, path, headers=(), seconds=30):

@@ -42,8 +42,12 @@ resources:
 security:
   # false: no TLS and no logins. Every pod that reaches a broker may then do everything.
   enabled: true
-  # A Secret with tls.crt, tls.key and ca.crt. If empty, the chart creates one.
+  # A Secret with tls.crt, tls.key and ca.crt for clients and HTTP. If empty, the chart creates one.
   tlsSecret: ""
+  # The same for the port between brokers, with another CA. Whoever gets a certificate from it can act as a broker.
+  internalTlsSecret: ""
+  # The lifetime of the certificates that the chart creates. An upgrade renews them after half of it.
+  certificateDays: 365
   # A Secret with the first `password` of the user admin. If empty, the chart creates one.
   adminSecret: ""
 

@@ -31,6 +31,10 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ .Values.security.tlsSecret | default (print .Release.Name "-tls") }}
 {{- end }}
 
+{{- define "varve.internalTlsSecret" -}}
+{{ .Values.security.internalTlsSecret | default (print .Release.Name "-internal-tls") }}
+{{- end }}
+
 {{- define "varve.adminSecret" -}}
 {{ .Values.security.adminSecret | default (print .Release.Name "-admin") }}
 {{- end }}

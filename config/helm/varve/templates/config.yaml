@@ -19,11 +19,13 @@ data:
     {{- if .Values.security.enabled }}
     security.admin_password_file = "/run/secrets/admin/password"
     listeners.kafka.auth = ["password"]
-    {{- range list "listeners.kafka" "listeners.internal" "http" }}
+    {{- range list "listeners.kafka" "http" }}
     {{ . }}.tls.cert = "/run/secrets/tls/tls.crt"
     {{ . }}.tls.key = "/run/secrets/tls/tls.key"
     {{- end }}
-    listeners.internal.tls.ca = "/run/secrets/tls/ca.crt"
+    listeners.internal.tls.cert = "/run/secrets/internal/tls.crt"
+    listeners.internal.tls.key = "/run/secrets/internal/tls.key"
+    listeners.internal.tls.ca = "/run/secrets/internal/ca.crt"
     listeners.internal.tls.peer_name = "{{ .Release.Name }}-{id}.{{ include "varve.headless" . }}"
     {{- else }}
     security.allow_insecure_kafka = true

@@ -1,39 +1,52 @@
-{{- /* An upgrade keeps these Secrets. So does an uninstallation, because it also keeps the volumes. */}}
-{{- if and .Values.security.enabled (not .Values.security.tlsSecret) }}
+{{- /*
+The Secrets are hooks, and each is rendered only if it is missing or due for renewal. So no other upgrade changes it,
+no rollback returns to an expired certificate, and an uninstallation keeps it, like the volumes.
+*/}}
+{{- define "varve.secret" }}
+{{- if not (lookup "v1" "Secret" .root.Release.Namespace "") }}
+{{- fail (printf "cannot see whether the Secret %s exists, and a new one would replace it; without access to the cluster, as in Argo CD and `helm template`, name your own Secrets in security.adminSecret, security.tlsSecret and security.internalTlsSecret" .name) }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Secret
-type: kubernetes.io/tls
+type: {{ hasKey .data "tls.key" | ternary "kubernetes.io/tls" "Opaque" }}
 metadata:
-  name: {{ include "varve.tlsSecret" . }}
-  labels: {{- include "varve.labels" . | nindent 4 }}
+  name: {{ .name }}
+  labels: {{- include "varve.labels" .root | nindent 4 }}
   annotations:
-    helm.sh/resource-policy: keep
+    helm.sh/hook: pre-install,pre-upgrade
+    {{- with .renewAfter }}
+    varve/renew-after: {{ quote . }}
+    {{- end }}
 data:
-  {{- with lookup "v1" "Secret" .Release.Namespace (include "varve.tlsSecret" .) }}
-  {{- toYaml .data | nindent 2 }}
-  {{- else }}
-  {{- $ca := genCA "varve CA" 3650 }}
-  {{- $names := list (include "varve.bootstrap" .) (print "*." (include "varve.headless" .)) "localhost" }}
-  {{- $broker := genSignedCert "varve broker" nil $names 3650 $ca }}
-  ca.crt: {{ b64enc $ca.Cert }}
-  tls.crt: {{ b64enc $broker.Cert }}
-  tls.key: {{ b64enc $broker.Key }}
+  {{- range $key, $text := .data }}
+  {{ $key }}: {{ b64enc $text }}
   {{- end }}
 {{- end }}
+
 {{- if and .Values.security.enabled (not .Values.security.adminSecret) }}
----
-apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ include "varve.adminSecret" . }}
-  labels: {{- include "varve.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/resource-policy: keep
-data:
-  {{- with lookup "v1" "Secret" .Release.Namespace (include "varve.adminSecret" .) }}
-  {{- toYaml .data | nindent 2 }}
-  {{- else }}
-  password: {{ randAlphaNum 32 | b64enc }}
-  {{- end }}
+{{- $name := include "varve.adminSecret" . }}
+{{- if not (lookup "v1" "Secret" .Release.Namespace $name) }}
+{{- include "varve.secret" (dict "root" . "name" $name "data" (dict "password" (randAlphaNum 32))) }}
+{{- end }}
+{{- end }}
+
+{{- $days := int .Values.security.certificateDays }}
+{{- $today := dateInZone "2006-01-02" now "UTC" }}
+{{- $renewAfter := dateInZone "2006-01-02" (now | dateModify (printf "%dh" (div (mul $days 24) 2))) "UTC" }}
+{{- range include "varve.certificates" . | fromYamlArray }}
+{{- $annotations := lookup "v1" "Secret" $.Release.Namespace .secret | dig "metadata" "annotations" dict }}
+{{- if gt $today (get $annotations "varve/renew-after") }}
+{{- $ca := dict }}
+{{- $stored := lookup "v1" "Secret" $.Release.Namespace .ca.secret }}
+{{- if $stored }}
+{{- $ca = buildCustomCert (get $stored.data "tls.crt") (get $stored.data "tls.key") }}
+{{- else }}
+{{- $ca = genCA .ca.name (include "varve.caDays" $ | int) }}
+{{- include "varve.secret" (dict "root" $ "name" .ca.secret "data" (dict "tls.crt" $ca.Cert "tls.key" $ca.Key)) }}
+{{- end }}
+{{- $new := genSignedCert "varve broker" nil .names $days $ca }}
+{{- $data := dict "ca.crt" $ca.Cert "tls.crt" $new.Cert "tls.key" $new.Key }}
+{{- include "varve.secret" (dict "root" $ "name" .secret "data" $data "renewAfter" $renewAfter) }}
+{{- end }}
 {{- end }}

@@ -5,9 +5,15 @@
 {{- $userVariables := dict }}
 {{- range .Values.env }}{{ $_ := set $userVariables .name . }}{{ end }}
 {{- $secrets := dict }}
-{{- range .Values.extraSecrets }}{{ $_ := set $secrets . . }}{{ end }}
+{{- range .Values.extraSecrets }}
+{{- if has . (list "tls" "internal" "admin" "outside") }}
+{{- fail (printf "the chart uses /run/secrets/%s itself; mount that Secret with extraVolumes instead of extraSecrets" .) }}
+{{- end }}
+{{- $_ := set $secrets . . }}
+{{- end }}
 {{- if .Values.security.enabled }}
 {{- $_ := set $secrets "tls" (include "varve.tlsSecret" .) }}
+{{- $_ := set $secrets "internal" (include "varve.internalTlsSecret" .) }}
 {{- $_ := set $secrets "admin" (include "varve.adminSecret" .) }}
 {{- if .Values.outside.domain }}
 {{- $secret := .Values.outside.tlsSecret | default .Values.security.tlsSecret }}

@@ -1,0 +1,24 @@
+{{/* As long as the CA of `varve security init`. No pod gets the key of a CA. */}}
+{{- define "varve.caDays" }}3650{{ end }}
+
+{{/*
+The certificates that the chart provides. The internal port has its own CA, so that neither the key nor the CA of the
+other ports lets anybody act as a broker.
+*/}}
+{{- define "varve.certificates" -}}
+{{- $pods := print "*." (include "varve.headless" .) }}
+{{- if and .Values.security.enabled (not .Values.security.tlsSecret) }}
+- secret: {{ include "varve.tlsSecret" . }}
+  value: security.tlsSecret
+  usages: [digital signature, key encipherment, server auth]
+  names: [{{ include "varve.bootstrap" . }}, {{ quote $pods }}, localhost]
+  ca: {secret: {{ .Release.Name }}-ca, name: varve CA}
+{{- end }}
+{{- if and .Values.security.enabled (not .Values.security.internalTlsSecret) }}
+- secret: {{ include "varve.internalTlsSecret" . }}
+  value: security.internalTlsSecret
+  usages: [digital signature, key encipherment, server auth, client auth]
+  names: [{{ quote $pods }}]
+  ca: {secret: {{ .Release.Name }}-internal-ca, name: varve internal CA}
+{{- end }}
+{{- end }}
