@@ -99,7 +99,7 @@ class ControlPlane:
         self.start("kube-scheduler", *options)
 
     def start(self, *command):
-        with open(self.folder / f"{command[0]}.log", "w") as log:
+        with open(self.folder / f"{os.path.basename(command[0])}.log", "w") as log:
             subprocess.Popen(command, stdout=log, stderr=log)
 
     def call(self, path, method="GET", body=None):

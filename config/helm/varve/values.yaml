@@ -51,11 +51,21 @@ security:
   # A Secret with the first `password` of the user admin. If empty, the chart creates one.
   adminSecret: ""
 
+# cert-manager issues and renews the certificates for which you name no Secret.
+certManager:
+  enabled: false
+  # It renews them after two thirds of this time. Below 43 days, the warning about their expiry comes first.
+  certificateDays: 90
+  # The issuer for clients and HTTP, such as {kind: ClusterIssuer, name: company}. The default is a CA of this release.
+  issuerRef: {}
+  # The issuer for outside.domain.
+  outsideIssuerRef: {}
+
 # A listener for clients outside Kubernetes, with one load balancer for each broker.
 outside:
   # Turns the listener on. Clients connect to POD.DOMAIN:9094.
   domain: ""
-  # A Secret with tls.crt and tls.key for these names. The default is security.tlsSecret.
+  # A Secret with tls.crt and tls.key for these names. Without it and certManager.outsideIssuerRef, security.tlsSecret applies.
   tlsSecret: ""
   annotations: {}
   sourceRanges: []

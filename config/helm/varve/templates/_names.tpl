@@ -35,6 +35,11 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ .Values.security.internalTlsSecret | default (print .Release.Name "-internal-tls") }}
 {{- end }}
 
+{{- define "varve.outsideTlsSecret" -}}
+{{- $default := empty .Values.certManager.outsideIssuerRef | ternary .Values.security.tlsSecret (print .Release.Name "-outside-tls") }}
+{{- .Values.outside.tlsSecret | default $default | required "outside.domain needs outside.tlsSecret or certManager.outsideIssuerRef" }}
+{{- end }}
+
 {{- define "varve.adminSecret" -}}
 {{ .Values.security.adminSecret | default (print .Release.Name "-admin") }}
 {{- end }}

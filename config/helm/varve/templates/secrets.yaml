@@ -4,7 +4,7 @@ no rollback returns to an expired certificate, and an uninstallation keeps it, l
 */}}
 {{- define "varve.secret" }}
 {{- if not (lookup "v1" "Secret" .root.Release.Namespace "") }}
-{{- fail (printf "cannot see whether the Secret %s exists, and a new one would replace it; without access to the cluster, as in Argo CD and `helm template`, name your own Secrets in security.adminSecret, security.tlsSecret and security.internalTlsSecret" .name) }}
+{{- fail (printf "cannot see whether the Secret %s exists, and a new one would replace it; without access to the cluster, as in Argo CD and `helm template`, set security.adminSecret, and either certManager.enabled or both security.tlsSecret and security.internalTlsSecret" .name) }}
 {{- end }}
 ---
 apiVersion: v1
@@ -31,12 +31,14 @@ data:
 {{- end }}
 {{- end }}
 
+{{- if not .Values.certManager.enabled }}
 {{- $days := int .Values.security.certificateDays }}
 {{- $today := dateInZone "2006-01-02" now "UTC" }}
 {{- $renewAfter := dateInZone "2006-01-02" (now | dateModify (printf "%dh" (div (mul $days 24) 2))) "UTC" }}
 {{- range include "varve.certificates" . | fromYamlArray }}
 {{- $annotations := lookup "v1" "Secret" $.Release.Namespace .secret | dig "metadata" "annotations" dict }}
-{{- if gt $today (get $annotations "varve/renew-after") }}
+{{- /* The date does not apply to a certificate that cert-manager has left behind. */}}
+{{- if or (gt $today (get $annotations "varve/renew-after")) (hasKey $annotations "cert-manager.io/certificate-name") }}
 {{- $ca := dict }}
 {{- $stored := lookup "v1" "Secret" $.Release.Namespace .ca.secret }}
 {{- if $stored }}
@@ -48,5 +50,6 @@ data:
 {{- $new := genSignedCert "varve broker" nil .names $days $ca }}
 {{- $data := dict "ca.crt" $ca.Cert "tls.crt" $new.Cert "tls.key" $new.Key }}
 {{- include "varve.secret" (dict "root" $ "name" .secret "data" $data "renewAfter" $renewAfter) }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -16,8 +16,7 @@
 {{- $_ := set $secrets "internal" (include "varve.internalTlsSecret" .) }}
 {{- $_ := set $secrets "admin" (include "varve.adminSecret" .) }}
 {{- if .Values.outside.domain }}
-{{- $secret := .Values.outside.tlsSecret | default .Values.security.tlsSecret }}
-{{- $_ := set $secrets "outside" (required "outside.domain needs outside.tlsSecret" $secret) }}
+{{- $_ := set $secrets "outside" (include "varve.outsideTlsSecret" .) }}
 {{- end }}
 {{- end }}
 apiVersion: apps/v1

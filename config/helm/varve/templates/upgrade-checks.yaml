@@ -22,7 +22,7 @@
 {{- end }}
 
 {{- range include "varve.certificates" . | fromYamlArray }}
-{{- if not (lookup "v1" "Secret" $namespace .ca.secret) }}
+{{- if and .ca (not (lookup "v1" "Secret" $namespace .ca.secret)) }}
 {{- if lookup "v1" "Secret" $namespace .secret }}
 {{- fail (printf "the Secret %s with the CA of %s is missing; restore it, or set %s=%s to keep the certificate, or delete %s to get a new CA" .ca.secret .secret .value .secret .secret) }}
 {{- else if eq .secret $before }}
