@@ -1,4 +1,4 @@
-# Required: the image of `just dist` in your registry, with its tag.
+# The image, with its tag. The chart of a release names its own. Otherwise push that of `just dist` to your registry.
 image: ""
 imagePullSecrets: []
 
