@@ -3,7 +3,6 @@
 
 mod client;
 mod consumer;
-mod file;
 mod producer;
 mod property;
 mod sasl;

@@ -10,7 +10,7 @@ mod producer;
 mod tests;
 
 use super::property::{ConfigError, nearest, parse_bytes, parse_duration, parse_flag};
-use super::{ClientConfig, ConsumerConfig, ProducerConfig, file};
+use super::{ClientConfig, ConsumerConfig, ProducerConfig};
 use std::time::Duration;
 use varve_protocol::codec::Secret;
 
@@ -80,7 +80,7 @@ macro_rules! read_properties {
             /// # Errors
             /// As [`from_properties`](Self::from_properties).
             pub fn from_properties_text(text: &str) -> Result<Self, ConfigError> {
-                read(file::entries(text))
+                read(varve_protocol::properties::entries(text))
             }
 
             /// Sets one property by Kafka's name.

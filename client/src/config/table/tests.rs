@@ -1,7 +1,7 @@
 use super::*;
 use crate::config::property::NO_LIMIT;
 use crate::config::{
-    AssignmentStrategy, CommitPolicy, IsolationLevel, OffsetReset, Partitioner, Transport, file,
+    AssignmentStrategy, CommitPolicy, IsolationLevel, OffsetReset, Partitioner, Transport,
 };
 use std::fmt::Debug;
 use varve_protocol::records::Compression;
@@ -18,13 +18,13 @@ const DOCUMENTATION: &str = include_str!("../../../../docs/reference/client-prop
 fn check<C: Properties + PartialEq + Debug>(text: &str, change: fn(&mut C)) {
     let mut expected = C::default();
     change(&mut expected);
-    let found: Result<C, ConfigError> = read(file::entries(text));
+    let found: Result<C, ConfigError> = read(varve_protocol::properties::entries(text));
     assert_eq!(found, Ok(expected), "{text}");
 }
 
 #[track_caller]
 fn check_error<C: Properties + Debug>(text: &str, expected: &str) {
-    let found: Result<C, ConfigError> = read(file::entries(text));
+    let found: Result<C, ConfigError> = read(varve_protocol::properties::entries(text));
     assert_eq!(found.unwrap_err().to_string(), expected, "{text}");
 }
 
@@ -223,7 +223,7 @@ fn errors_say_what_to_do() {
 
 #[test]
 fn every_property_of_kafkas_clients_is_known() {
-    for (name, _) in file::entries(NAMES) {
+    for (name, _) in varve_protocol::properties::entries(NAMES) {
         assert!(owner(&name).is_some(), "{name}");
     }
 }

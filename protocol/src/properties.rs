@@ -4,7 +4,8 @@
 //! digit is kept, as in `C:\certificates\ca.pem`, unless it begins a `\uXXXX`.
 
 /// The names and values of a file, in its order.
-pub(super) fn entries(text: &str) -> Vec<(String, String)> {
+#[must_use]
+pub fn entries(text: &str) -> Vec<(String, String)> {
     let mut entries = Vec::new();
     let mut lines = text.lines().map(str::trim_start);
     while let Some(line) = lines.next() {
