@@ -343,6 +343,12 @@ impl DiskFile for RealFile {
             {
                 Ok(()) => Ok(()),
                 Err(Errno::INTR) => continue,
+                // Without it, a full disk would fail a later write or sync, and so the directory.
+                Err(Errno::OPNOTSUPP | Errno::NOSYS) => Err(io::Error::new(
+                    io::ErrorKind::Unsupported,
+                    "the file system does not support fallocate; put data_dir on ext4, xfs or tmpfs, \
+                     or use a named volume instead of a folder of the host",
+                )),
                 Err(error) => Err(error.into()),
             };
         }
