@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::debug_fn;
-use varve_config::{ConfigError, EXIT_CONFIG, Loaded, LogOutputConfig, Sources};
+use varve_config::{ConfigError, EXIT_CONFIG, KafkaNotes, Loaded, LogOutputConfig, Sources};
 use varve_server::data_dir::DataDirError;
 use varve_server::lifecycle::{self, RunningBroker};
 use varve_server::start_error::StartError;
@@ -18,15 +18,19 @@ use super::child::Ports;
 use super::exit::CliError;
 use super::files::set_access;
 use super::log_output::LogOutput;
+use super::machine::{this_machine, variables};
 use super::output::print_text;
 use super::reload::{self, SetFilter};
 use super::style::one_line;
-use super::{spawn, systemd};
+use super::{ready, spawn, systemd};
+
+const IGNORED: &str = "ignored settings of Kafka that have no effect in varve";
 
 /// The options of `varve broker`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BrokerArgs {
-    /// Configuration file; conf.d/*.toml in the same directory is read too
+    /// Configuration file; conf.d/*.toml in the same directory is read too. A *.properties file
+    /// has Kafka's format
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Set a configuration key, overriding all other sources, such as --set
@@ -36,6 +40,9 @@ pub(crate) struct BrokerArgs {
     /// Check the configuration with its certificates and keys, and exit
     #[arg(long)]
     check: bool,
+    /// Start no broker; exit with 0 if the one that runs with this configuration is ready
+    #[arg(long, conflicts_with_all = ["check", "dump_config"])]
+    ready: bool,
     /// Print the effective configuration and exit
     #[arg(long)]
     dump_config: bool,
@@ -53,11 +60,17 @@ pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
     if arguments.dump_config {
         return print_text(loaded.dump(arguments.origin).trim_end());
     }
+    if arguments.ready {
+        return ready::check(&loaded.config.http);
+    }
     if arguments.check {
         varve_server::check_files(&loaded.config).map_err(|error| {
             start_failed(error).print();
             CliError::reported(EXIT_CONFIG)
         })?;
+        if !loaded.kafka.ignored.is_empty() {
+            eprintln!("warning: {IGNORED}: {}", one_line(&loaded.kafka.ignored.join(", ")));
+        }
         return print_text("the configuration is valid");
     }
     // Records, credentials and the audit log are private.
@@ -75,6 +88,7 @@ fn serve(arguments: &BrokerArgs, loaded: Loaded, log: &LogOutput) -> Result<(), 
         // The parent process exited before it sent the start line.
         return Ok(());
     }
+    log_translation(&loaded.kafka);
     let serves = Arc::new(AtomicBool::new(false));
     let parent_is_gone = arguments.supervised.then(|| watch_parent(Arc::clone(&serves)));
     let config = Arc::new(loaded.config.clone());
@@ -110,6 +124,18 @@ fn serve(arguments: &BrokerArgs, loaded: Loaded, log: &LogOutput) -> Result<(), 
         }
     };
     running.run_until(ending).map_err(CliError::failed)
+}
+
+fn log_translation(notes: &KafkaNotes) {
+    if !notes.ignored.is_empty() {
+        tracing::warn!(settings = notes.ignored.join(", "), "{IGNORED}");
+    }
+    if !notes.plaintext_listeners.is_empty() {
+        tracing::warn!(
+            listeners = notes.plaintext_listeners.join(", "),
+            "opened listeners without TLS, as Kafka's settings say; use them only in a trusted network"
+        );
+    }
 }
 
 /// Resolves at the end of standard input, which means that the parent process has exited. If the
@@ -200,6 +226,13 @@ fn start_failed(error: StartError) -> CliError {
             "check that no other broker uses this data directory, and that it is writable"
                 .to_owned()
         }
+        StartError::DataDir(DataDirError::Foreign { path })
+            if path.join("meta.properties").exists() =>
+        {
+            "these are the files of a Kafka broker, which varve cannot read and has not changed; \
+             give varve a new volume"
+                .to_owned()
+        }
         StartError::Tls { .. } => {
             "check the files; while you replace a CA, its file needs the old and the new one"
                 .to_owned()
@@ -221,7 +254,7 @@ fn load(arguments: &BrokerArgs) -> Result<Loaded, CliError> {
 }
 
 fn read(arguments: &BrokerArgs) -> Result<Loaded, ConfigError> {
-    let mut builder = Sources::builder().available_memory(varve_runtime::available_memory());
+    let mut builder = Sources::builder().machine(this_machine());
     // A supervised broker ignores the system file and the environment, because its parent provides
     // the whole configuration.
     if !arguments.supervised {
@@ -231,10 +264,7 @@ fn read(arguments: &BrokerArgs) -> Result<Loaded, ConfigError> {
         builder = builder.file(path);
     }
     if !arguments.supervised {
-        let variables = std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        });
-        builder = builder.env(variables);
+        builder = builder.env(variables());
     }
     builder.sets(arguments.sets.iter().cloned()).build().load()
 }

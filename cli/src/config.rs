@@ -6,7 +6,10 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use serde_json::json;
 use varve_client::{Admin, ConfigChange, ConfigEntry, ConfigResource, ConfigSource};
-use varve_config::{BrokerConfig, KeyInfo, Origin, Sources, cluster_setting, nearest};
+use varve_config::{
+    BrokerConfig, KeyInfo, Loaded, Machine, Origin, Sources, SourcesBuilder, cluster_setting,
+    nearest,
+};
 use varve_inspect::units::setting_value;
 use varve_metadata::topic_config::{
     BROKER_CONFIGS, ConfigDefinition, ConfigScope, GROUP_CONFIGS, Support, TOPIC_CONFIGS,
@@ -16,6 +19,7 @@ use varve_metadata::topic_config::{
 use super::confirmation::{ConfirmArgs, Confirmation, preview};
 use super::connection::ConnectionArgs;
 use super::exit::CliError;
+use super::machine::{this_machine, variables};
 use super::output::{OutputArgs, print_json, print_text};
 use super::style::Style;
 use super::table::{Cell, Table};
@@ -87,6 +91,18 @@ pub(crate) struct ResetArgs {
 pub(crate) enum ConfigCommand {
     /// Explain a key of the broker's file, the cluster, a topic or a group
     Explain(ExplainArgs),
+    /// Print a varve.toml with the settings of Kafka's server.properties
+    Convert(ConvertArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConvertArgs {
+    /// The file of the Kafka broker; its name must end with .properties
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Add a key of varve, such as --set listeners.kafka.tls.cert=/etc/varve/kafka.pem
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    sets: Vec<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -132,7 +148,20 @@ pub(crate) async fn run_cluster(
 pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     match command {
         ConfigCommand::Explain(arguments) => explain(arguments),
+        ConfigCommand::Convert(ConvertArgs { file, sets }) => {
+            // The sizes that follow from this machine do not belong into the file.
+            let machine = Machine { memory_bytes: None, volume_bytes: |_| None, ..this_machine() };
+            let builder = Sources::builder().machine(machine).file(file).sets(sets.iter().cloned());
+            print_text(load(builder)?.to_file().trim_end())
+        }
     }
+}
+
+fn load(sources: SourcesBuilder) -> Result<Loaded, CliError> {
+    sources.build().load().map_err(|error| {
+        eprintln!("{error}");
+        CliError::reported(varve_config::EXIT_CONFIG)
+    })
 }
 
 /// Returns all configuration keys of a broker, including those that all brokers share.
@@ -302,18 +331,11 @@ fn format_facts(key: &str, facts: &Facts, style: Style) -> String {
 }
 
 fn of_node(info: &KeyInfo, arguments: &ExplainArgs) -> Result<Facts, CliError> {
-    let mut builder =
-        Sources::builder().available_memory(varve_runtime::available_memory()).system_file();
+    let mut builder = Sources::builder().machine(this_machine()).system_file();
     if let Some(path) = &arguments.config {
         builder = builder.file(path);
     }
-    let variables = std::env::vars_os();
-    let variables = variables
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let loaded = builder.env(variables).build().load().map_err(|error| {
-        eprintln!("{error}");
-        CliError::reported(varve_config::EXIT_CONFIG)
-    })?;
+    let loaded = load(builder.env(variables()))?;
     let value = loaded.config.values().into_iter().find(|(name, _)| *name == info.name);
     let origin = loaded.origins.get(&info.name).unwrap_or(&Origin::Default);
     let variable = info.name.to_uppercase().replace('.', "__");

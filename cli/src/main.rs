@@ -23,6 +23,7 @@ mod group;
 mod history;
 mod lag_time;
 mod log_output;
+mod machine;
 mod moves;
 mod name_filter;
 mod offsets;
@@ -33,6 +34,7 @@ mod profile;
 mod profile_command;
 mod progress;
 mod purge;
+mod ready;
 mod receipt;
 mod recover;
 mod reload;
@@ -127,7 +129,7 @@ enum Command {
     /// Set up TLS, and manage users, roles, ACLs and quotas
     #[command(subcommand)]
     Security(security::SecurityCommand),
-    /// Explain configuration keys
+    /// Explain configuration keys, and convert the configuration of a Kafka broker
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Check and print the files of a data directory

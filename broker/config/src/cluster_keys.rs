@@ -1,6 +1,8 @@
 //! The keys of the file that supply the first values of a new cluster, and have no effect later.
 
-use varve_metadata::topic_config::{ConfigLayers, IgnoredSetting};
+use varve_metadata::topic_config::{
+    ConfigLayers, IgnoredSetting, broker_config, is_cluster_setting,
+};
 
 /// Each key of the file, and the name of the cluster's setting.
 pub(super) const CLUSTER_KEYS: [(&str, &str); 17] = [
@@ -29,10 +31,23 @@ pub fn cluster_setting(key: &str) -> Option<&'static str> {
     CLUSTER_KEYS.iter().find(|(known, _)| *known == key).map(|(_, setting)| *setting)
 }
 
+/// Parses an item of `cluster.settings` into a name and a valid value. The error is the reason.
+pub(crate) fn parse_setting(item: &str) -> Result<(&str, String), String> {
+    let (name, value) = item.split_once('=').ok_or("expected NAME=VALUE")?;
+    let name = name.trim();
+    if let Some((key, _)) = CLUSTER_KEYS.iter().find(|(_, setting)| *setting == name) {
+        return Err(format!("use the key `{key}`"));
+    }
+    let definition = broker_config(name).filter(|_| is_cluster_setting(name));
+    let value = definition.ok_or("this is no setting of the cluster")?.normalise(value.trim());
+    Ok((name, value.map_err(|error| error.to_string())?))
+}
+
 /// Logs a warning for each key whose value differs from that of the cluster.
 pub fn warn_about_ignored_keys(layers: &ConfigLayers<'_>) {
     for IgnoredSetting { name, file, cluster } in layers.ignored_settings() {
-        let key = CLUSTER_KEYS.iter().find(|(_, setting)| *setting == name).map(|(key, _)| *key);
+        let key = CLUSTER_KEYS.iter().find(|(_, setting)| *setting == name);
+        let key = key.map_or("cluster.settings", |(key, _)| *key);
         tracing::warn!(
             key,
             setting = name,

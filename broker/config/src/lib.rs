@@ -2,8 +2,8 @@
 //!
 //! The structs in `schema` define the name, type, default and documentation of every key. The
 //! loader, `--dump-config`, `config/varve.toml` and `docs/reference/configuration.md` are based on
-//! them.
-//! `validation` checks the values. `memory_plan` computes the budgets that are not set.
+//! them. `validation` checks the values. `machine` and `memory_plan` compute the sizes that are not
+//! set. `kafka` translates the configuration of a Kafka broker.
 //!
 //! The configuration of topics and of the whole cluster is stored in the metadata log and changed by
 //! commands. The keys in `cluster_keys` supply its first values. For other such keys, the error
@@ -11,10 +11,11 @@
 #![forbid(unsafe_code)]
 
 mod cluster_keys;
-mod foreign;
+mod kafka;
 mod kubernetes;
 mod listeners;
 mod load;
+mod machine;
 mod memory_plan;
 mod nearest;
 mod peer_names;
@@ -31,8 +32,10 @@ mod tests;
 
 pub use cluster_keys::cluster_setting;
 pub use cluster_keys::warn_about_ignored_keys;
+pub use kafka::KafkaNotes;
 pub use listeners::KAFKA_LISTENER;
 pub use load::{Loaded, Origin, Sources, SourcesBuilder};
+pub use machine::Machine;
 pub use nearest::nearest;
 pub use peer_names::{ID_PLACEHOLDER, PeerNames};
 pub use problem::{ConfigError, Problem};

@@ -7,7 +7,7 @@ use crate::value::Raw;
 
 /// The name of the listener for clients that every broker has.
 pub const KAFKA_LISTENER: &str = "kafka";
-const INTERNAL: &str = "internal";
+pub(crate) const INTERNAL: &str = "internal";
 /// The values of `listeners.NAME.auth`.
 pub(crate) const AUTH_METHODS: [&str; 3] = ["password", "certificate", "oidc"];
 

@@ -1,5 +1,5 @@
-//! Loads the configuration from its sources: defaults, files, environment variables, `--set`,
-//! flags. Later sources override earlier ones.
+//! Loads the configuration from its sources: defaults, files, Kafka's properties and variables,
+//! varve's variables, `--set`, flags. Later sources override earlier ones.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,12 +7,15 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
+use varve_metadata::topic_config::TOPIC_CONFIGS;
 
+use crate::kafka::{self, KafkaNotes, Properties, Translation};
 use crate::kubernetes::is_service_variable;
+use crate::machine::Machine;
+use crate::nearest;
 use crate::problem::{ConfigError, Location, Problem};
 use crate::schema::{BrokerConfig, Section, SetError};
-use crate::value::{ByteSize, Raw};
-use crate::{foreign, nearest};
+use crate::value::Raw;
 
 /// A file that every broker on the machine reads first, if it exists.
 const SYSTEM_FILE: &str = "/etc/varve/varve.toml";
@@ -51,6 +54,11 @@ pub enum Origin {
         /// The line number, from 1.
         line: usize,
     },
+    /// A property in a file of Kafka.
+    Property {
+        file: String,
+        name: String,
+    },
     Env(String),
     /// The `--set` argument.
     Set,
@@ -63,6 +71,7 @@ impl fmt::Display for Origin {
         match self {
             Self::Default => write!(f, "default"),
             Self::File { file, line } => write!(f, "{file}:{line}"),
+            Self::Property { file, name } => write!(f, "{name} in {file}"),
             Self::Env(name) => write!(f, "environment {name}"),
             Self::Set => write!(f, "--set"),
             Self::Flag(flag) => write!(f, "{flag}"),
@@ -76,6 +85,7 @@ pub struct Loaded {
     pub config: BrokerConfig,
     /// The source of every key that was set explicitly.
     pub origins: BTreeMap<String, Origin>,
+    pub kafka: KafkaNotes,
 }
 
 impl Loaded {
@@ -96,6 +106,22 @@ impl Loaded {
         }
         out
     }
+
+    /// Returns a TOML file with the keys that differ from their defaults, and with the notes of
+    /// the translation as comments.
+    #[must_use]
+    pub fn to_file(&self) -> String {
+        let mut text = self.config.to_text();
+        let sections = [
+            ("These listeners accept other machines without TLS:", &self.kafka.plaintext_listeners),
+            ("These properties of Kafka have no effect in varve:", &self.kafka.ignored),
+        ];
+        for (title, names) in sections.iter().filter(|(_, names)| !names.is_empty()) {
+            text.push_str(&format!("\n# {title}\n"));
+            text.extend(names.iter().map(|name| format!("#   {}\n", name.escape_debug())));
+        }
+        text
+    }
 }
 
 /// The sources of a configuration.
@@ -105,7 +131,8 @@ pub struct Sources {
     env: Vec<(String, String)>,
     sets: Vec<String>,
     flags: Vec<(String, String, String)>,
-    available_memory: Option<ByteSize>,
+    kafka: Properties,
+    machine: Machine,
     problems: Vec<Problem>,
 }
 
@@ -125,7 +152,7 @@ impl SourcesBuilder {
     }
 
     /// Adds the file `path`, then the `*.toml` files in the directory `conf.d` beside it, sorted by
-    /// name.
+    /// name. A file whose name ends with `.properties` has Kafka's format.
     #[must_use]
     pub fn file(mut self, path: &Path) -> Self {
         self = self.one_file(path);
@@ -142,7 +169,7 @@ impl SourcesBuilder {
     fn one_file(mut self, path: &Path) -> Self {
         let name = path.display().to_string();
         match std::fs::read_to_string(path) {
-            Ok(text) => self.sources.files.push((name, text)),
+            Ok(text) => return self.text(&name, &text),
             Err(error) => self.sources.problems.push(Problem {
                 code: "VV0106",
                 message: format!("failed to read the configuration file: {error}"),
@@ -156,17 +183,23 @@ impl SourcesBuilder {
     /// Adds the content of a file, as if it had been read from `name`.
     #[must_use]
     pub fn text(mut self, name: &str, text: &str) -> Self {
-        self.sources.files.push((name.to_owned(), text.to_owned()));
+        if name.ends_with(".properties") {
+            self.sources.kafka.add_file(name, text);
+        } else {
+            self.sources.files.push((name.to_owned(), text.to_owned()));
+        }
         self
     }
 
-    /// Adds environment variables. Ignores those that do not start with `VARVE_`.
+    /// Adds the environment variables of varve and of Kafka's images. Call it after the files.
     #[must_use]
     pub fn env(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
-        self.sources
-            .env
-            .extend(variables.into_iter().filter(|(name, _)| name.starts_with("VARVE_")));
-        self.sources.env.sort();
+        for (name, value) in variables.into_iter().collect::<BTreeMap<_, _>>() {
+            self.sources.kafka.add_variable(&name, &value);
+            if name.starts_with("VARVE_") {
+                self.sources.env.push((name, value));
+            }
+        }
         self
     }
 
@@ -184,10 +217,9 @@ impl SourcesBuilder {
         self
     }
 
-    /// Sets the default of `memory.bytes_max`. Without it, the budgets keep their plain defaults.
     #[must_use]
-    pub fn available_memory(mut self, bytes: Option<u64>) -> Self {
-        self.sources.available_memory = bytes.map(ByteSize);
+    pub fn machine(mut self, machine: Machine) -> Self {
+        self.sources.machine = machine;
         self
     }
 
@@ -213,6 +245,11 @@ impl Sources {
         for (file, text) in &self.files {
             loader.file(file, text);
         }
+        let mut translation = self.kafka.translate(&self.machine);
+        loader.problems.append(&mut translation.problems);
+        for (key, raw, origin) in &translation.assignments {
+            loader.assign(key, raw, origin.clone(), Locations::both(Location::of(origin)));
+        }
         for (name, value) in &self.env {
             loader.env(name, value);
         }
@@ -228,13 +265,8 @@ impl Sources {
                 Locations::both(location),
             );
         }
-        if let Some(available) = self.available_memory
-            && loader.config.memory.bytes_max.0 == 0
-        {
-            loader.config.memory.bytes_max = available;
-        }
-        loader.config.divide_memory(|key| loader.origins.contains_key(key));
-        loader.finish()
+        loader.config.fit_to(&self.machine, |key| loader.origins.contains_key(key));
+        loader.finish(translation)
     }
 }
 
@@ -365,6 +397,10 @@ impl Loader {
                 let problem = self.unknown(key, raw, locations.key);
                 self.problems.push(problem);
             }
+            Err(SetError::IsSection) if key == "listeners" => {
+                let problem = self.unknown(key, raw, locations.key);
+                self.problems.push(problem);
+            }
             Err(SetError::IsSection) => self.problems.push(Problem {
                 code: "VV0103",
                 message: format!("`{key}` is a section, not a key"),
@@ -385,19 +421,24 @@ impl Loader {
             Raw::Text(text) | Raw::Word(text) => text.clone(),
             other => other.to_string(),
         };
-        if let Some(advice) = foreign::advice(key, &value) {
+        let kafka_name = key.replace('_', ".");
+        if let Some(advice) = kafka::advice(&kafka_name, &value) {
             let message = format!("`{key}` is not a key of the broker's configuration");
             return Problem { code: "VV0104", message, location, help: Some(advice) };
         }
-        let candidates = self.names.iter().map(String::as_str).chain(foreign::topic_keys());
-        let help = match nearest(key, candidates) {
-            Some(near) if self.names.iter().any(|name| name == near) => {
-                format!("did you mean `{near}`?")
+        let own = nearest(key, self.names.iter().map(String::as_str));
+        let of_topics = TOPIC_CONFIGS.iter().map(|definition| definition.name);
+        let foreign = nearest(&kafka_name, of_topics.chain(kafka::kafka_names()));
+        let distance = |name: &str| strsim::osa_distance(&kafka_name, &name.replace('_', "."));
+        // Among equals, varve's own key comes first.
+        let help = match own.into_iter().chain(foreign).min_by_key(|name| distance(name)) {
+            Some(near) if Some(near) == own => format!("did you mean `{near}`?"),
+            Some(near) => {
+                format!(
+                    "did you mean `{near}`? Then {}",
+                    kafka::advice(near, &value).unwrap_or_default()
+                )
             }
-            Some(near) => format!(
-                "did you mean `{near}`? It is a topic configuration: varve topic alter-config \
-                 TOPIC --set {near}={value}"
-            ),
             None => "varve broker --dump-config prints every key".to_owned(),
         };
         Problem {
@@ -413,7 +454,8 @@ impl Loader {
         self.names.iter().map(String::as_str).filter(|name| name.starts_with(&prefix)).collect()
     }
 
-    fn finish(mut self) -> Result<Loaded, ConfigError> {
+    fn finish(mut self, translation: Translation) -> Result<Loaded, ConfigError> {
+        self.problems.extend(translation.check_security(&self.config));
         let of_pod = self.config.apply_pod_name().err();
         let of_pod = of_pod.map(|(key, message)| (key.to_owned(), message.to_owned()));
         for (key, message) in of_pod.into_iter().chain(self.config.invalid_values()) {
@@ -430,7 +472,7 @@ impl Loader {
             });
         }
         if self.problems.is_empty() {
-            Ok(Loaded { config: self.config, origins: self.origins })
+            Ok(Loaded { config: self.config, origins: self.origins, kafka: translation.notes })
         } else {
             Err(ConfigError { problems: self.problems })
         }

@@ -225,10 +225,11 @@ impl MemoryConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Sources;
+    use crate::{Machine, Sources};
 
     fn load(available_mib: u64, text: &str) -> BrokerConfig {
-        let sources = Sources::builder().available_memory(Some(available_mib << 20));
+        let sources = Sources::builder()
+            .machine(Machine { memory_bytes: Some(available_mib << 20), ..Machine::default() });
         sources.text("varve.toml", text).build().load().unwrap().config
     }
 

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::load::Origin;
+
 /// One problem, and its location.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
@@ -36,6 +38,13 @@ pub enum Location {
 }
 
 impl Location {
+    pub(super) fn of(origin: &Origin) -> Self {
+        match origin {
+            Origin::Env(name) => Self::Named(format!("environment variable {name}")),
+            other => Self::Named(other.to_string()),
+        }
+    }
+
     /// Returns the location of the bytes `span` in `source`.
     pub(super) fn in_source(file: &str, source: &str, span: &std::ops::Range<usize>) -> Self {
         let start = span.start.min(source.len());

@@ -176,6 +176,9 @@ settings! {
         service_voters: u16 = 3;
         /// A follower leaves the ISR when it has not caught up with its leader for this time.
         replica_lag_max_ms: DurationMs = DurationMs::seconds(30);
+        /// First values of the cluster settings that have no key in this file, such as
+        /// "log.cleanup.policy=compact". `varve cluster config list` shows the settings.
+        settings: Vec<String> = Vec::new();
     }
 
     /// The listener for the other brokers of the cluster. It is off while `cluster.voters` is
@@ -425,13 +428,15 @@ settings! {
 
     /// Storage of the logs.
     StorageConfig {
-        /// Size of the commit journal of each log shard.
+        /// Size of the commit journal of each log shard. If unset, all journals together take at most
+        /// an eighth of the volume.
         journal_bytes: ByteSize = ByteSize::mib(64);
         /// Appends up to this size are synced through the journal. Larger appends sync their
         /// segment.
         journal_append_bytes_max: ByteSize = ByteSize::kib(64);
         /// When less disk space is free, the broker rejects records with an error that producers
-        /// retry. Offset commits, and everything that frees space, still work.
+        /// retry. Offset commits, and everything that frees space, still work. If unset, it is at most
+        /// a sixteenth of the volume.
         free_bytes_min: ByteSize = ByteSize::mib(64);
         /// How long the broker keeps data that it has removed without a user's order. It removes
         /// such data earlier if the disk needs the space. The copy of a tiered replica always stays
@@ -557,7 +562,16 @@ impl BrokerConfig {
     /// Returns a file with the keys that differ from their defaults.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let defaults = Self::default().values();
+        let mut defaults = Self::default();
+        let others = self.listeners.others.keys().map(|name| (name.clone(), Default::default()));
+        defaults.listeners.others = others.collect();
+        let mut defaults = defaults.values();
+        // A further listener exists only if it has a key.
+        let is_further_bind = |key: &str| {
+            let name = key.strip_prefix("listeners.").and_then(|key| key.strip_suffix(".bind"));
+            name.is_some_and(|name| self.listeners.others.contains_key(name))
+        };
+        defaults.retain(|(key, _)| !is_further_bind(key));
         let changed = self.values().into_iter().filter(|entry| !defaults.contains(entry));
         changed.map(|(key, value)| format!("{key} = {value}\n")).collect()
     }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use varve_metadata::topic_config::StaticConfig;
 
+use crate::cluster_keys::parse_setting;
 use crate::schema::BrokerConfig;
 use crate::value::DurationMs;
 
@@ -74,6 +75,9 @@ impl BrokerConfig {
         }
         if let Some(url) = &self.remote_storage_url {
             fixed.set("remote.storage.url", url.clone());
+        }
+        for (name, value) in self.cluster.settings.iter().flat_map(|item| parse_setting(item)) {
+            fixed.set(name, value);
         }
         if let Some(rack) = &self.rack {
             fixed.set("broker.rack", rack.clone());

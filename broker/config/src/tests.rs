@@ -62,7 +62,7 @@ error[VV0102]: unknown key `retentoin_ms`
  --> varve.toml:2:1
 2 | retentoin_ms = "7d"
   | ^^^^^^^^^^^^
-  = did you mean `retention.ms`? It is a topic configuration: varve topic alter-config TOPIC --set retention.ms=7d
+  = did you mean `retention.ms`? Then this is a topic configuration: varve topic alter-config TOPIC --set retention.ms=7d
 
 error[VV0102]: unknown key `listeners.kafka.bnid`
  --> varve.toml:4:1
@@ -83,7 +83,59 @@ The configuration has 4 problems; the broker was not started."#;
 fn topic_and_kafka_keys_name_the_command_or_the_right_key() {
     let message = rejected("\"retention.ms\" = 5\n\"log.dirs\" = \"/x\"\n");
     assert!(message.contains("varve topic alter-config TOPIC --set retention.ms=5"), "{message}");
-    assert!(message.contains("use `data_dir` instead of Kafka's `log.dirs`"), "{message}");
+    assert!(message.contains("use `data_dir = \"/x\"` instead of Kafka's `log.dirs`"), "{message}");
+    for (line, hint) in [
+        // The number would mean milliseconds.
+        ("offsets.retention.minutes = 10080", "use `groups.offsets_retention_ms = \"7d\"`"),
+        ("log.retention.hours = 3", "use `topic_defaults.retention_ms = \"3h\"`"),
+        ("log.retension.hours = 3", "use `topic_defaults.retention_ms = \"3h\"`"),
+        ("min.insync.replicas = 2", "use `topic_defaults.min_insync_replicas = 2`"),
+        ("log.cleanup.policy = 'compact'", "varve cluster config set log.cleanup.policy=compact"),
+        ("listeners = 'PLAINTEXT://:9092'", "use `listeners.kafka.bind`"),
+        ("advertized.listeners = 'PLAINTEXT://a:9092'", "use `listeners.kafka.advertised`"),
+        ("ssl.keystore.location = 'a.jks'", "use the section `listeners.kafka.tls`"),
+        ("sasl.enabled.mechanisms = 'PLAIN'", "use `listeners.kafka.auth`"),
+        ("num_partition = 3", "did you mean `num_partitions`?\n"),
+        ("process.roles = 'broker'", "remove it"),
+    ] {
+        let message = rejected(line);
+        assert!(message.contains(hint), "{message}");
+    }
+}
+
+/// Each of these was accepted with another meaning.
+#[test]
+fn values_in_kafkas_form_are_not_misread() {
+    for line in [
+        "listeners.kafka.advertised = 'PLAINTEXT://a:9092'",
+        "listeners.kafka.advertised = 'a:9092,b:9093'",
+        "listeners.kafka.advertised = '0.0.0.0:9092'",
+        "cluster.voters = ['1@a:9093,2@b:9093,3@c:9093']",
+        "data_dir = '/a,/b'",
+        "security.super_users = 'User:a;User:b'",
+        "security.super_users = ['User:a,User:b']",
+        "security.oidc.audience = 'a,b'",
+    ] {
+        let key = line.split(' ').next().unwrap();
+        assert!(rejected(line).contains(&format!("`{key}`")), "{line}");
+    }
+    accepted("security.super_users = 'User:CN=a,O=b'\nlisteners.kafka.advertised = 'a_1.b-2:1'");
+}
+
+#[test]
+fn other_settings_of_the_cluster_get_their_first_values() {
+    let config = accepted("cluster.settings = ['log.cleanup.policy = compact']");
+    let stored = config.static_config(([127, 0, 0, 1], 7).into(), "broker:7").cluster_settings();
+    assert_eq!(stored["log.cleanup.policy"], "compact");
+    for (setting, expected) in [
+        ("log.cleanup.policy", "NAME=VALUE"),
+        ("log.cleanup.policy=keep", "Invalid value keep"),
+        ("log.dirs=/a", "no setting of the cluster"),
+        ("num.partitions=3", "use the key `num_partitions`"),
+    ] {
+        let message = rejected(&format!("cluster.settings = ['{setting}']"));
+        assert!(message.contains(expected), "{message}");
+    }
 }
 
 #[test]
@@ -260,7 +312,8 @@ fn a_dumped_configuration_loads_unchanged() {
     config.topic_defaults.retention_ms = None;
     config.http.bind = None;
     config.cluster.voters = vec![Voter { id: 1, address: "a:1".to_owned() }];
-    let loaded = Loaded { config: config.clone(), origins: Default::default() };
+    let loaded =
+        Loaded { config: config.clone(), origins: Default::default(), kafka: Default::default() };
     assert_eq!(accepted(&loaded.dump(true)), config);
 }
 

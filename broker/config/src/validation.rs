@@ -8,6 +8,7 @@ use varve_protocol::url::is_safe_url;
 use varve_protocol::vocabulary::ClusterId;
 
 use crate::PeerNames;
+use crate::cluster_keys::parse_setting;
 use crate::listeners::AUTH_METHODS;
 use crate::schema::{BrokerConfig, HttpTlsConfig, KafkaListenerConfig, ListenerTlsConfig};
 use crate::value::is_host_port;
@@ -99,6 +100,15 @@ impl BrokerConfig {
             "must have principals such as \"User:admin\" or \"Group:operators\", without a wildcard and \
              without ANONYMOUS",
         );
+        let has_several = |item: &String| {
+            let mut rest = item.split([';', ',']).skip(1).map(str::trim_start);
+            rest.any(|part| part.starts_with(USER_PREFIX) || part.starts_with(ROLE_PREFIX))
+        };
+        found.add_if(
+            "security.super_users",
+            security.super_users.iter().any(has_several),
+            "must be a list with one principal in each item, such as [\"User:a\", \"User:b\"]",
+        );
         found.add_if(
             "security.reset_admin",
             security.reset_admin && security.admin_password_file.is_none(),
@@ -128,6 +138,11 @@ impl BrokerConfig {
         }
         let has_empty_audience = oidc.audience.iter().any(String::is_empty);
         found.add_if("security.oidc.audience", has_empty_audience, "must not have an empty value");
+        found.add_if(
+            "security.oidc.audience",
+            oidc.audience.iter().any(|item| item.contains(',')),
+            "must be a list with one value in each item, such as [\"a\", \"b\"]",
+        );
         let (key, url) = match &oidc.jwks_url {
             Some(url) if url.starts_with("file:/") => return,
             Some(url) => ("security.oidc.jwks_url", Some(url)),
@@ -191,7 +206,7 @@ impl BrokerConfig {
         found.add_if(
             format!("{section}.advertised"),
             listener.advertised.as_deref().is_some_and(|text| !is_host_port(text)),
-            "must have the form host:port",
+            "must be one host:port that others can connect to, without a protocol",
         );
         found.add_if(
             format!("{section}.advertised"),
@@ -215,7 +230,7 @@ impl BrokerConfig {
         found.add_if(
             "listeners.internal.advertised",
             internal.advertised.as_deref().is_some_and(|text| !is_host_port(text)),
-            "must have the form host:port",
+            "must be one host:port that others can connect to, without a protocol",
         );
         found.add_if(
             "listeners.internal.advertised",
@@ -268,6 +283,11 @@ impl BrokerConfig {
             self.cluster.id.as_deref().is_some_and(|id| ClusterId::parse(id).is_none()),
             "is not a cluster id; use the 22 characters that `varve cluster info` prints",
         );
+        for item in &self.cluster.settings {
+            if let Err(reason) = parse_setting(item) {
+                found.add_if("cluster.settings", true, format!("has the item {item:?}: {reason}"));
+            }
+        }
         found.add_if("node.id", self.node.id < 0, "must not be negative");
     }
 
@@ -351,6 +371,11 @@ impl BrokerConfig {
 
     /// Checks the sizes of journals and segments.
     fn check_storage(&self, found: &mut InvalidValues) {
+        found.add_if(
+            "data_dir",
+            self.data_dir.to_string_lossy().contains(",/"),
+            "must be one directory; join several disks with RAID 0 or LVM",
+        );
         found.add_if(
             "storage.journal_bytes",
             self.storage.journal_bytes.0 < 1 << 20,

@@ -332,9 +332,14 @@ impl<T: ConfigValue> ConfigValue for Option<T> {
     }
 }
 
-/// Whether the text is `host:port`, and the port is not 0.
+/// Whether the text is a `host:port` that others can connect to.
 pub(super) fn is_host_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
+        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        let is_host = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(ip) => !ip.is_unspecified(),
+            Err(_) => !host.is_empty() && host.bytes().all(is_name),
+        };
+        is_host && port.parse::<u16>().is_ok_and(|port| port != 0)
     })
 }

@@ -74,9 +74,6 @@ const SEGMENT_MEMORY_DIVISOR: usize = 50;
 /// A shard's recovery needs up to twice the size of its journal, and all recoveries get half of the memory.
 const RECOVERY_FACTOR: usize = 4;
 
-/// By default, half of the processors run log shards, but at most this many.
-const DEFAULT_SHARDS_MAX: usize = 32;
-
 /// How long a start waits for the first administrator. The attempts continue after that.
 const FIRST_ADMIN_WAIT: Duration = Duration::from_secs(3);
 
@@ -188,10 +185,7 @@ impl Bound {
     pub(super) fn new(config: Arc<BrokerConfig>, setup: Setup) -> Result<Self, StartError> {
         let began_at = clock::monotonic();
         let resources = with_environment(|environment| environment.resources());
-        let shard_count = match config.shards {
-            0 => (resources.processors / 2).clamp(1, DEFAULT_SHARDS_MAX) as u32,
-            configured => u32::from(configured),
-        };
+        let shard_count = config.shard_count(resources.processors);
         let newest = setup.release.newest_version;
         let data_dir = with_environment(|environment| {
             environment.lock_data_dir(&config.data_dir, shard_count, newest)

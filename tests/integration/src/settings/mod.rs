@@ -105,6 +105,11 @@ static EFFECTS: &[Effect] = &[
     effect(&[("remote_storage_url", "\"file:///nowhere\"")], tiered_topic, ("40", "0")),
     effect(&[("num_partitions", "5")], default_partitions, ("1", "5")),
     effect(&[("default_replication_factor", "2")], topic_on_demand, ("made", "unknown")),
+    effect(
+        &[("cluster.settings", "[\"log.cleanup.policy=compact\"]")],
+        default_policy,
+        ("delete", "compact"),
+    ),
     effect(&[("node.id", "7")], node_id, ("1", "7")),
     effect(&[("node.pod_name", "\"varve-4\"")], node_id, ("1", "4")),
     effect(&[("http.console", "\"off\"")], console_status, ("200", "404")),

@@ -32,6 +32,12 @@ pub(super) fn topic_deletion(trial: &Trial<'_>) -> String {
     call(trial, 6, &request).responses[0].error_code.to_string()
 }
 
+pub(super) fn default_policy(trial: &Trial<'_>) -> String {
+    let created = call(trial, 7, &create_topic_request(&trial.name, 1, 1)).topics.remove(0);
+    let policy = created.configs.into_iter().flatten().find(|key| key.name == "cleanup.policy");
+    policy.and_then(|key| key.value).unwrap_or_default()
+}
+
 pub(super) fn tiered_topic(trial: &Trial<'_>) -> String {
     let mut request = create_topic_request(&trial.name, 1, 1);
     let (name, value) = ("remote.storage.enable".to_owned(), Some("true".to_owned()));

@@ -1,0 +1,351 @@
+//! Translates Kafka's listeners and the voters of its quorum.
+//!
+//! The listener of the controllers becomes `listeners.internal`, which also carries replication. The
+//! listener between brokers becomes `listeners.kafka`, because all brokers of a cluster have it.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use super::{Properties, Property, Translation};
+use crate::listeners::{INTERNAL, KAFKA_LISTENER};
+use crate::machine::Machine;
+use crate::problem::Problem;
+use crate::schema::{BrokerConfig, InternalListenerConfig};
+
+const PROTOCOLS: [&str; 4] = ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"];
+
+/// An item of `listeners` or `advertised.listeners`: `NAME://HOST:PORT`.
+#[derive(Clone, Debug)]
+struct Endpoint {
+    /// In capitals.
+    name: String,
+    /// Empty for all interfaces. An IPv6 address has no brackets.
+    host: String,
+    port: u16,
+}
+
+impl Endpoint {
+    fn parse(text: &str) -> Option<Self> {
+        let (name, address) = text.split_once("://")?;
+        Self::at(name, address)
+    }
+
+    fn at(name: &str, address: &str) -> Option<Self> {
+        let (host, port) = address.rsplit_once(':')?;
+        let host = host.trim_matches(['[', ']']).to_owned();
+        Some(Self { name: name.to_ascii_uppercase(), host, port: port.parse().ok()? })
+    }
+
+    fn is_wildcard(&self) -> bool {
+        self.host.is_empty() || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
+    }
+
+    fn ip(&self, machine: &Machine) -> Option<IpAddr> {
+        match self.host.as_str() {
+            "" => Some(Ipv4Addr::UNSPECIFIED.into()),
+            "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
+            host => host.parse().ok().or_else(|| (machine.resolve)(host)),
+        }
+    }
+
+    /// The `host:port` for others to connect to.
+    fn address(&self, machine: &Machine) -> String {
+        match &self.host {
+            _ if self.is_wildcard() => format!("{}:{}", machine.host_name, self.port),
+            host if host.contains(':') => format!("[{host}]:{}", self.port),
+            host => format!("{host}:{}", self.port),
+        }
+    }
+}
+
+/// The security of one of Kafka's listeners, which varve's must have too.
+#[derive(Debug)]
+pub(super) struct Listener {
+    kafka_name: String,
+    /// The name in `listeners.NAME`.
+    name: String,
+    /// One of [`PROTOCOLS`].
+    protocol: String,
+    requires_certificates: bool,
+    source: Property,
+}
+
+impl Listener {
+    pub(super) fn check(&self, config: &BrokerConfig) -> Option<Problem> {
+        let Self { kafka_name, name, protocol, .. } = self;
+        let mut missing = Vec::new();
+        match config.listeners.for_clients().find(|(known, _)| known == name) {
+            Some((_, listener)) => {
+                if protocol.ends_with("SSL") && listener.tls.cert.is_none() {
+                    missing.extend(["tls.cert", "tls.key"]);
+                }
+                if self.requires_certificates && !listener.requires_certificates() {
+                    missing.push("tls.client_ca");
+                }
+                if protocol.starts_with("SASL") && !listener.uses_sasl() {
+                    missing.push("auth");
+                }
+            }
+            None if name == INTERNAL && protocol != "PLAINTEXT" => {
+                if config.listeners.internal.tls.ca.is_none() && !config.cluster.voters.is_empty() {
+                    missing.extend(["tls.cert", "tls.key", "tls.ca"]);
+                }
+            }
+            None => {}
+        }
+        let keys: Vec<_> = missing.iter().map(|key| format!("listeners.{name}.{key}")).collect();
+        let variable = keys.first()?.to_ascii_uppercase().replace('.', "__");
+        Some(self.source.problem(
+            &format!("the listener {kafka_name} uses {protocol}, and varve reads neither key stores nor JAAS"),
+            format!(
+                "set {}, for example with --set or as VARVE_{variable}. Certificates and keys are PEM \
+                 files, and `auth` is \"password\" or \"oidc\". `varve security init` creates such files",
+                keys.join(", ")
+            ),
+        ))
+    }
+}
+
+/// Kafka's properties about listeners.
+struct Listeners {
+    /// The property `listeners`.
+    source: Property,
+    bound: Vec<Endpoint>,
+    /// The listener for controllers.
+    controller: Option<String>,
+    protocol_map: Option<Property>,
+}
+
+impl Listeners {
+    fn protocol(&self, name: &str) -> Option<String> {
+        let entries = self.protocol_map.iter().flat_map(Property::items);
+        let mut entries = entries.filter_map(|entry| entry.split_once(':'));
+        let mapped = entries.find(|(known, _)| known.trim().eq_ignore_ascii_case(name));
+        let protocol = match mapped {
+            Some((_, protocol)) => protocol.trim().to_ascii_uppercase(),
+            None if self.controller.as_deref() == Some(name) && !PROTOCOLS.contains(&name) => {
+                "PLAINTEXT".to_owned()
+            }
+            None => name.to_owned(),
+        };
+        PROTOCOLS.contains(&protocol.as_str()).then_some(protocol)
+    }
+}
+
+impl Translation {
+    pub(super) fn add_listeners(
+        &mut self,
+        properties: &mut Properties,
+        node_id: Option<i32>,
+        machine: &Machine,
+    ) {
+        let advertised_source = properties.take("advertised.listeners");
+        let mut advertised: Vec<_> =
+            advertised_source.iter().flat_map(|source| self.endpoints(source)).collect();
+        let controller_names = properties.take("controller.listener.names");
+        let controller_names: Vec<_> =
+            controller_names.iter().flat_map(Property::items).map(str::to_uppercase).collect();
+        let source = properties.take("listeners");
+        let bound: Vec<_> = source.iter().flat_map(|source| self.endpoints(source)).collect();
+        let of_controller = |endpoint: &&Endpoint| controller_names.first() == Some(&endpoint.name);
+        let voters =
+            self.add_voters(properties, node_id, bound.iter().find(of_controller), machine);
+        let Some(source) = source else {
+            advertised.retain(|endpoint| !controller_names.contains(&endpoint.name));
+            return self.add_advertised_alone(advertised_source, &advertised, machine);
+        };
+        let protocol_map = properties.take("listener.security.protocol.map");
+        let controller = controller_names.first().cloned();
+        let listeners = Listeners { source, bound, controller, protocol_map };
+        if let Some(source) = &advertised_source
+            && let Some(unbound) = advertised
+                .iter()
+                .find(|endpoint| listeners.bound.iter().all(|bound| bound.name != endpoint.name))
+        {
+            let message = format!("`listeners` has no listener {}", unbound.name);
+            self.problems.push(source.problem(&message, "add it there, or remove it here"));
+        }
+        let address_of = |bound: &Endpoint| {
+            let endpoint = advertised.iter().find(|endpoint| endpoint.name == bound.name);
+            endpoint.unwrap_or(bound).clone()
+        };
+        let mut for_clients: Vec<&Endpoint> = listeners.bound.iter().collect();
+        for_clients.retain(|endpoint| !controller_names.contains(&endpoint.name));
+        let between_brokers = ["security.inter.broker.protocol", "inter.broker.listener.name"]
+            .map(|name| properties.take(name))
+            .into_iter()
+            .flatten()
+            .next_back()
+            .map_or("PLAINTEXT".to_owned(), |property| property.value.to_ascii_uppercase());
+        for_clients.sort_by_key(|endpoint| (endpoint.name != between_brokers, &endpoint.name));
+        for (index, bound) in for_clients.iter().enumerate() {
+            let name = if index == 0 { KAFKA_LISTENER.to_owned() } else { name_of(&bound.name) };
+            self.add_security(&name, bound, &listeners, properties, machine);
+            self.add_addresses(&name, bound, &address_of(bound), &listeners.source, machine);
+        }
+        if voters.is_empty() {
+            return;
+        }
+        let (bound, advertised) =
+            match (listeners.bound.iter().find(of_controller), for_clients.first()) {
+                (Some(bound), _) => {
+                    let own = voters.iter().find(|(id, _)| Some(*id) == node_id);
+                    (bound.clone(), own.map_or_else(|| address_of(bound), |(_, own)| own.clone()))
+                }
+                // In Kafka, only controllers have such a port.
+                (None, Some(bound)) => {
+                    let port = InternalListenerConfig::default().bind.port();
+                    let name = listeners.controller.clone().unwrap_or(bound.name.clone());
+                    (
+                        Endpoint { name, port, host: bound.host.clone() },
+                        Endpoint { port, ..address_of(bound) },
+                    )
+                }
+                (None, None) => return,
+            };
+        self.add_security(INTERNAL, &bound, &listeners, properties, machine);
+        self.add_addresses(INTERNAL, &bound, &advertised, &listeners.source, machine);
+    }
+
+    fn endpoints(&mut self, property: &Property) -> Vec<Endpoint> {
+        let endpoints: Option<Vec<_>> = property.items().map(Endpoint::parse).collect();
+        if endpoints.is_none() {
+            let message = format!("{:?} is not a list of NAME://HOST:PORT", property.value);
+            self.problems
+                .push(property.problem(&message, "for example PLAINTEXT://localhost:9092"));
+        }
+        endpoints.unwrap_or_default()
+    }
+
+    /// Without `listeners`, varve's own keys decide where the broker listens.
+    fn add_advertised_alone(
+        &mut self,
+        source: Option<Property>,
+        advertised: &[Endpoint],
+        machine: &Machine,
+    ) {
+        let Some(source) = source else { return };
+        match advertised {
+            [] => {}
+            [only] if only.name == "PLAINTEXT" => {
+                self.set("listeners.kafka.advertised", only.address(machine), &source);
+            }
+            _ => self.problems.push(source.problem("`listeners` is missing", "set it too")),
+        }
+    }
+
+    fn add_addresses(
+        &mut self,
+        name: &str,
+        bound: &Endpoint,
+        advertised: &Endpoint,
+        source: &Property,
+        machine: &Machine,
+    ) {
+        let Some(ip) = bound.ip(machine) else {
+            return self.problems.push(source.problem(
+                &format!("failed to look up the host {:?}", bound.host),
+                "use a name or an address of this machine, or 0.0.0.0 for all of its interfaces",
+            ));
+        };
+        self.set(&format!("listeners.{name}.bind"), SocketAddr::new(ip, bound.port), source);
+        // Port 0 is known only after the start.
+        if advertised.port != 0 {
+            self.set(&format!("listeners.{name}.advertised"), advertised.address(machine), source);
+        }
+    }
+
+    fn add_security(
+        &mut self,
+        name: &str,
+        bound: &Endpoint,
+        listeners: &Listeners,
+        properties: &Properties,
+        machine: &Machine,
+    ) {
+        let source = listeners.source.clone();
+        let kafka_name = bound.name.clone();
+        if self.listeners.iter().any(|other| other.name == name) {
+            let message = format!("two listeners have a name like {kafka_name}");
+            return self.problems.push(source.problem(&message, "rename one of them"));
+        }
+        let Some(protocol) = listeners.protocol(&kafka_name) else {
+            return self.problems.push(source.problem(
+                &format!("the listener {kafka_name} has no security protocol"),
+                format!(
+                    "add it to listener.security.protocol.map, with one of {}",
+                    PROTOCOLS.join(", ")
+                ),
+            ));
+        };
+        if protocol.ends_with("PLAINTEXT") && bound.ip(machine).is_some_and(|ip| !ip.is_loopback())
+        {
+            let port = if name == INTERNAL { INTERNAL } else { KAFKA_LISTENER };
+            self.set(&format!("security.allow_insecure_{port}"), true, &source);
+            self.notes.plaintext_listeners.push(kafka_name.clone());
+        }
+        // A variable cannot tell the underscore in a listener's name from a dot.
+        let lower_name = kafka_name.to_ascii_lowercase();
+        let own = [lower_name.replace('_', "."), lower_name]
+            .iter()
+            .find_map(|name| properties.value(&format!("listener.name.{name}.ssl.client.auth")));
+        // Kafka applies the general property only to listeners without SASL.
+        let general = properties.value("ssl.client.auth").filter(|_| protocol == "SSL");
+        let requires_certificates = protocol.ends_with("SSL")
+            && own.or(general).is_some_and(|word| word.eq_ignore_ascii_case("required"));
+        let name = name.to_owned();
+        self.listeners.push(Listener { kafka_name, name, protocol, requires_certificates, source });
+    }
+
+    /// Returns the voters with their addresses. `controller` is this node's listener for them.
+    fn add_voters(
+        &mut self,
+        properties: &mut Properties,
+        node_id: Option<i32>,
+        controller: Option<&Endpoint>,
+        machine: &Machine,
+    ) -> Vec<(i32, Endpoint)> {
+        let bootstrap = properties.take("controller.quorum.bootstrap.servers");
+        if let Some(source) = properties.take("controller.quorum.voters") {
+            let voter = |item: &str| {
+                let (id, address) = item.split_once('@')?;
+                Some((id.parse().ok()?, Endpoint::at("", address)?))
+            };
+            // The key reports an invalid item.
+            self.set("cluster.voters", &source.value, &source);
+            return source.items().filter_map(voter).collect();
+        }
+        let Some(source) = bootstrap else { return Vec::new() };
+        // Kafka reads the IDs from its data directory. Only a node that names itself needs none.
+        let is_own = |server: &Endpoint| {
+            controller.is_some_and(|own| own.port == server.port)
+                && (server.host == machine.host_name
+                    || server.ip(machine).is_some_and(|ip| {
+                        ip.is_loopback() || Some(ip) == (machine.resolve)(&machine.host_name)
+                    }))
+        };
+        let servers: Vec<_> = source.items().map(|item| Endpoint::at("", item)).collect();
+        match (node_id, &servers[..]) {
+            (Some(id), [Some(server)]) if is_own(server) => {
+                self.set("cluster.voters", format!("{id}@{}", server.address(machine)), &source);
+                vec![(id, server.clone())]
+            }
+            _ => {
+                self.problems.push(source.problem(
+                    "it lacks the IDs of the voters",
+                    "set controller.quorum.voters, such as 1@kafka-1:9093,2@kafka-2:9093,3@kafka-3:9093",
+                ));
+                Vec::new()
+            }
+        }
+    }
+}
+
+/// The name in `listeners.NAME` of a further listener for clients.
+fn name_of(kafka_name: &str) -> String {
+    let name = kafka_name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    if [KAFKA_LISTENER, INTERNAL].contains(&name.as_str()) {
+        format!("{name}_clients")
+    } else {
+        name
+    }
+}

@@ -1,0 +1,275 @@
+//! Translates the configuration of a Kafka broker: a `server.properties`, or the `KAFKA_*` variables
+//! of its container images.
+//!
+//! Each property is translated, reported as ignored, or rejected. A property is rejected if ignoring
+//! it could expose or delete records, or split a cluster.
+
+mod keys;
+mod listeners;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use varve_metadata::topic_config::{Support, broker_config, is_cluster_setting};
+use varve_protocol::acl::ANONYMOUS;
+use varve_protocol::vocabulary::ClusterId;
+
+pub(crate) use self::keys::{advice, kafka_names};
+use self::keys::{key_of, misspelt, translate_value};
+use self::listeners::Listener;
+use crate::load::Origin;
+use crate::machine::Machine;
+use crate::problem::{Location, Problem};
+use crate::schema::BrokerConfig;
+use crate::value::Raw;
+
+/// The properties that restrict clients, or keep records, in a way that varve lacks. Each has the
+/// value that needs no translation, and the remedy.
+const UNSUPPORTED: [(&str, &str, &str); 6] = [
+    (
+        "zookeeper.connect",
+        "",
+        "varve needs no ZooKeeper. For a single broker, remove this property. For a cluster, also \
+         set controller.quorum.voters and controller.listener.names, as for KRaft",
+    ),
+    ("alter.config.policy.class.name", "", "varve runs no Java classes; remove it, and use ACLs"),
+    ("create.topic.policy.class.name", "", "varve runs no Java classes; remove it, and use ACLs"),
+    (
+        "principal.builder.class",
+        "",
+        "varve runs no Java classes; remove it, and set security.principal_rules",
+    ),
+    (
+        "ssl.principal.mapping.rules",
+        "DEFAULT",
+        "remove it, and set security.principal_rules to a list with one item for each rule",
+    ),
+    (
+        "log.cleaner.enable",
+        "true",
+        "varve compacts each topic whose cleanup.policy has compact; remove this property, and \
+         change the policy of those topics",
+    ),
+];
+
+/// The properties of a Kafka broker. A later one replaces an earlier one with the same name.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Properties(BTreeMap<String, Property>);
+
+#[derive(Clone, Debug)]
+struct Property {
+    name: String,
+    value: String,
+    origin: Origin,
+}
+
+impl Properties {
+    pub(crate) fn add_file(&mut self, file: &str, text: &str) {
+        for (name, value) in varve_protocol::properties::entries(text) {
+            let origin = Origin::Property { file: file.to_owned(), name: name.clone() };
+            self.0.insert(name.clone(), Property { name, value, origin });
+        }
+    }
+
+    /// Adds a variable if one of the images of Apache, Confluent or Bitnami would read it.
+    pub(crate) fn add_variable(&mut self, variable: &str, value: &str) {
+        let stem = variable.strip_prefix("KAFKA_CFG_").or(variable.strip_prefix("KAFKA_"));
+        let name = match (variable, stem) {
+            ("CLUSTER_ID" | "KAFKA_KRAFT_CLUSTER_ID", _) => "cluster.id".to_owned(),
+            (_, Some(stem)) => {
+                stem.to_ascii_lowercase().replace("___", "-").replace('_', ".").replace("..", "_")
+            }
+            (_, None) => return,
+        };
+        // Compose passes a variable that its file leaves empty.
+        if !value.trim().is_empty() {
+            let origin = Origin::Env(variable.to_owned());
+            self.0.insert(name.clone(), Property { name, value: value.trim().to_owned(), origin });
+        }
+    }
+
+    pub(crate) fn translate(mut self, machine: &Machine) -> Translation {
+        // Other programs set `CLUSTER_ID`, too.
+        if self.0.values().all(|property| property.origin == Origin::Env("CLUSTER_ID".to_owned())) {
+            self.0.clear();
+        }
+        let mut translation = Translation::default();
+        translation.reject_unsupported(&mut self);
+        let node_id = translation.add_identity(&mut self);
+        translation.add_listeners(&mut self, node_id, machine);
+        translation.add_authorization(&mut self);
+        translation.add_others(self);
+        translation
+    }
+
+    /// Removes a property, so that it is not reported as ignored.
+    fn take(&mut self, name: &str) -> Option<Property> {
+        self.0.remove(name).filter(|property| !property.value.is_empty())
+    }
+
+    fn value(&self, name: &str) -> Option<&str> {
+        Some(self.0.get(name)?.value.as_str()).filter(|value| !value.is_empty())
+    }
+}
+
+impl Property {
+    fn items(&self) -> impl Iterator<Item = &str> {
+        self.value.split(',').map(str::trim).filter(|item| !item.is_empty())
+    }
+
+    fn problem(&self, message: &str, help: impl Into<String>) -> Problem {
+        Problem {
+            code: "VV0107",
+            message: format!("failed to translate Kafka's `{}`: {message}", self.name),
+            location: Location::of(&self.origin),
+            help: Some(help.into()),
+        }
+    }
+
+    /// The name that the user has written.
+    fn written_name(&self) -> &str {
+        match &self.origin {
+            Origin::Env(variable) => variable,
+            _ => &self.name,
+        }
+    }
+}
+
+/// What an operator should know about a translated configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KafkaNotes {
+    /// The variables and properties without an effect. Their values are omitted, because they may
+    /// be secrets.
+    pub ignored: Vec<String>,
+    /// The listeners that other machines may reach without TLS, because Kafka's configuration says so.
+    pub plaintext_listeners: Vec<String>,
+}
+
+/// The keys of varve that stand for the properties of a Kafka broker.
+#[derive(Debug, Default)]
+pub(crate) struct Translation {
+    /// A later one replaces an earlier one with the same key.
+    pub(crate) assignments: Vec<(String, Raw, Origin)>,
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) notes: KafkaNotes,
+    listeners: Vec<Listener>,
+    /// The authorizer, if it denies what no ACL allows to clients without a login.
+    strict_authorizer: Option<Property>,
+}
+
+impl Translation {
+    /// Checks that the complete configuration is as secure as Kafka's. varve's own keys supply the
+    /// certificates and logins.
+    pub(crate) fn check_security(&self, config: &BrokerConfig) -> Vec<Problem> {
+        let listeners = self.listeners.iter().filter_map(|listener| listener.check(config));
+        let authorizer = self.strict_authorizer.iter().filter(|_| !config.listeners.authenticate());
+        let authorizer = authorizer.map(|property| {
+            property.problem(
+                "varve applies ACLs only if a listener authenticates its clients",
+                "set listeners.kafka.auth; or remove this property if all clients may do everything",
+            )
+        });
+        listeners.chain(authorizer).collect()
+    }
+
+    fn set(&mut self, key: &str, value: impl ToString, source: &Property) {
+        self.assignments.push((
+            key.to_owned(),
+            Raw::Word(value.to_string()),
+            source.origin.clone(),
+        ));
+    }
+
+    fn set_list(&mut self, key: &str, items: Vec<String>, source: &Property) {
+        let list = Raw::Array(items.into_iter().map(Raw::Text).collect());
+        self.assignments.push((key.to_owned(), list, source.origin.clone()));
+    }
+
+    fn reject_unsupported(&mut self, properties: &mut Properties) {
+        for (name, harmless, remedy) in UNSUPPORTED {
+            if let Some(property) = properties.take(name)
+                && !property.value.eq_ignore_ascii_case(harmless)
+            {
+                self.problems.push(property.problem("varve has no equivalent", remedy));
+            }
+        }
+        if let Some(roles) = properties.take("process.roles")
+            && !roles.items().any(|role| role == "broker")
+        {
+            self.problems.push(roles.problem(
+                "varve has no nodes that are only controllers",
+                "remove this node, and list one, three or five brokers in controller.quorum.voters",
+            ));
+        }
+    }
+
+    /// Returns the ID of this broker.
+    fn add_identity(&mut self, properties: &mut Properties) -> Option<i32> {
+        if let Some(id) = properties.take("cluster.id") {
+            // Kafka accepts any text.
+            match ClusterId::parse(&id.value) {
+                Some(_) => self.set("cluster.id", &id.value, &id),
+                None => self.notes.ignored.push(format!(
+                    "{} (it is no UUID in base64, so the cluster chooses its ID)",
+                    id.written_name()
+                )),
+            }
+        }
+        let broker_id = properties.take("broker.id").filter(|id| id.value != "-1");
+        let id = properties.take("node.id").or(broker_id.clone())?;
+        if let Some(other) = broker_id.filter(|other| other.value != id.value) {
+            self.problems.push(other.problem("it differs from node.id", "set only one of them"));
+        }
+        self.set("node.id", &id.value, &id);
+        id.value.parse().ok()
+    }
+
+    fn add_authorization(&mut self, properties: &mut Properties) {
+        let super_users = properties.take("super.users");
+        let users = super_users.iter().flat_map(|users| users.value.split(';')).map(str::trim);
+        let (anonymous, named): (Vec<_>, Vec<_>) = users
+            .filter(|user| !user.is_empty())
+            .map(str::to_owned)
+            .partition(|user| user == ANONYMOUS);
+        let allows_everyone = properties.value("allow.everyone.if.no.acl.found");
+        let allows_everyone = allows_everyone.is_some_and(|word| word.eq_ignore_ascii_case("true"));
+        if let Some(source) = &super_users {
+            self.set_list("security.super_users", named, source);
+        }
+        if anonymous.is_empty() && !allows_everyone {
+            self.strict_authorizer = properties.take("authorizer.class.name");
+        }
+    }
+
+    fn add_others(&mut self, properties: Properties) {
+        let mut properties: Vec<Property> = properties.0.into_values().collect();
+        // As in Kafka, `log.retention.ms` replaces `.minutes`, and that replaces `.hours`; `log.dirs`
+        // replaces `log.dir`. The order of the names gives all of these.
+        properties.retain(|property| !property.value.is_empty());
+        let mut settings = Vec::new();
+        for property in &properties {
+            let name = property.name.as_str();
+            let is_applied = broker_config(name).is_some_and(|key| key.support == Support::Applied);
+            let key = key_of(name);
+            if key.is_none() && !(is_applied && is_cluster_setting(name)) {
+                let hint = misspelt(name).map(|near| format!(" (did you mean {near}?)"));
+                self.notes
+                    .ignored
+                    .push(property.written_name().to_owned() + &hint.unwrap_or_default());
+                continue;
+            }
+            match (translate_value(name, &property.value), key) {
+                (Err(reason), _) => {
+                    self.problems.push(property.problem(&reason, "correct the value"))
+                }
+                (Ok(value), Some(key)) => self.set(key, value, property),
+                (Ok(value), None) => settings.push((format!("{name}={value}"), property)),
+            }
+        }
+        if let Some((_, first)) = settings.first() {
+            let items = settings.iter().map(|(setting, _)| setting.clone()).collect();
+            self.set_list("cluster.settings", items, first);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+use crate::{Machine, Sources};
+
+/// Loads `NAME=VALUE` words as the environment, on a machine called `box`.
+fn load(variables: &str) -> Result<crate::Loaded, String> {
+    let pairs = variables.split_whitespace().filter_map(|word| word.split_once('='));
+    let variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let resolve = |host: &str| ["box", "broker"].contains(&host).then(|| [10, 0, 0, 7].into());
+    let machine = Machine { host_name: "box".to_owned(), resolve, ..Machine::default() };
+    let sources = Sources::builder().machine(machine).env(variables).build();
+    sources.load().map_err(|error| error.to_string())
+}
+
+#[track_caller]
+fn check(variables: &str, expected: &str) {
+    let text = load(variables).unwrap_or_else(|error| panic!("{error}")).config.to_text();
+    let expected: Vec<_> = expected.trim().lines().map(str::trim).collect();
+    assert_eq!(text.lines().collect::<Vec<_>>(), expected);
+}
+
+#[track_caller]
+fn check_rejected(variables: &str, expected: &str) {
+    let error = load(variables).expect_err("must be rejected");
+    assert!(error.contains(expected), "{error}");
+}
+
+#[test]
+fn a_controller_with_two_listeners_for_clients() {
+    check(
+        "KAFKA_NODE_ID=2 KAFKA_PROCESS_ROLES=broker,controller CLUSTER_ID=4L6g3nShT-eMCtK--X86sw
+         KAFKA_LISTENERS=HOST-1://:9092,CTRL://broker:9093,INTERNAL://broker:19092
+         KAFKA_ADVERTISED_LISTENERS=INTERNAL://b:19092,HOST-1://localhost:39092
+         KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=INTERNAL:PLAINTEXT,host-1:plaintext
+         KAFKA_CONTROLLER_LISTENER_NAMES=CTRL KAFKA_INTER_BROKER_LISTENER_NAME=INTERNAL
+         KAFKA_CONTROLLER_QUORUM_VOTERS=1@a:9093,2@b:9093,3@c:9093",
+        r#"node.id = 2
+        cluster.id = "4L6g3nShT-eMCtK--X86sw"
+        cluster.voters = ["1@a:9093", "2@b:9093", "3@c:9093"]
+        listeners.kafka.bind = "10.0.0.7:19092"
+        listeners.kafka.advertised = "b:19092"
+        listeners.host_1.bind = "0.0.0.0:9092"
+        listeners.host_1.advertised = "localhost:39092"
+        listeners.internal.bind = "10.0.0.7:9093"
+        listeners.internal.advertised = "b:9093"
+        security.allow_insecure_kafka = true
+        security.allow_insecure_internal = true"#,
+    );
+}
+
+#[test]
+fn a_broker_that_is_no_controller_gets_an_internal_port() {
+    check(
+        "KAFKA_CFG_NODE_ID=4 KAFKA_CFG_PROCESS_ROLES=broker KAFKA_CFG_LISTENERS=PLAINTEXT://:9092
+         KAFKA_CFG_ADVERTISED_LISTENERS=PLAINTEXT://:9092 KAFKA_CFG_CONTROLLER_LISTENER_NAMES=C
+         KAFKA_CFG_CONTROLLER_QUORUM_VOTERS=0@a:9093",
+        r#"node.id = 4
+        cluster.voters = ["0@a:9093"]
+        listeners.kafka.bind = "0.0.0.0:9092"
+        listeners.kafka.advertised = "box:9092"
+        listeners.internal.bind = "0.0.0.0:9192"
+        listeners.internal.advertised = "box:9192"
+        security.allow_insecure_kafka = true
+        security.allow_insecure_internal = true"#,
+    );
+}
+
+#[test]
+fn only_an_explicit_listener_opens_a_port() {
+    check(
+        "KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://[::1]:1",
+        r#"listeners.kafka.advertised = "[::1]:1""#,
+    );
+    check(
+        "KAFKA_LISTENERS=PLAINTEXT://localhost:9092",
+        r#"listeners.kafka.advertised = "localhost:9092""#,
+    );
+    check("CLUSTER_ID=4L6g3nShT-eMCtK--X86sw", "");
+}
+
+#[test]
+fn defaults_keep_their_units_and_their_precedence() {
+    check("KAFKA_LOG_RETENTION_HOURS=3", r#"topic_defaults.retention_ms = "3h""#);
+    check("KAFKA_LOG_RETENTION_HOURS=-5", r#"topic_defaults.retention_ms = "unlimited""#);
+    let both = "KAFKA_LOG_RETENTION_HOURS=3 KAFKA_CFG_LOG_RETENTION_MINUTES=5";
+    check(both, r#"topic_defaults.retention_ms = "5m""#);
+    check(&format!("{both} KAFKA_LOG_RETENTION_MS=7"), r#"topic_defaults.retention_ms = "7ms""#);
+    check("KAFKA_LOG_DIRS=/a KAFKA_LOG_DIR=/b", r#"data_dir = "/a""#);
+    check("KAFKA_OFFSETS_RETENTION_MINUTES=60", r#"groups.offsets_retention_ms = "1h""#);
+    check("KAFKA_AUTO_CREATE_TOPICS_ENABLE=FALSE", "auto_create_topics = false");
+    check("KAFKA_NUM_PARTITIONS=3 VARVE_NUM_PARTITIONS=5", "num_partitions = 5");
+    check(
+        "KAFKA_LOG_CLEANUP_POLICY=compact,delete KAFKA_COMPRESSION_TYPE=gzip",
+        r#"cluster.settings = ["compression.type=gzip", "log.cleanup.policy=compact,delete"]"#,
+    );
+}
+
+#[test]
+fn each_translated_key_takes_a_value_of_kafka() {
+    for name in super::kafka_names().filter(|name| super::key_of(name).is_some()) {
+        let value = match name {
+            "remote.storage.url" => "s3://bucket",
+            _ if name.ends_with(".enable") || name == "write.caching" => "false",
+            _ if name.ends_with("timeout.ms") => "77777",
+            _ if name.ends_with(".bytes") => "7777777",
+            _ => "77",
+        };
+        let variable = format!("KAFKA_{}={value}", name.to_uppercase().replace('.', "_"));
+        let loaded = load(&variable).unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!(loaded.origins.len(), 1, "{name}");
+    }
+}
+
+#[test]
+fn ignored_properties_are_named_without_their_values() {
+    let loaded = load(
+        "KAFKA_HEAP_OPTS=-Xmx1g KAFKA_SSL_KEY_PASSWORD=secret KAFKA_LOG_RETENTION_HOUR=1
+         CLUSTER_ID=my-cluster KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=1 KAFKA_NUM_PARTITIONS=",
+    );
+    let expected = [
+        "CLUSTER_ID (it is no UUID in base64, so the cluster chooses its ID)",
+        "KAFKA_HEAP_OPTS",
+        "KAFKA_LOG_RETENTION_HOUR (did you mean log.retention.hours?)",
+        "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR",
+        "KAFKA_SSL_KEY_PASSWORD",
+    ];
+    assert_eq!(loaded.unwrap().kafka.ignored, expected);
+}
+
+#[test]
+fn what_must_not_be_ignored_stops_the_start() {
+    for (variables, expected) in [
+        ("KAFKA_ZOOKEEPER_CONNECT=zk:2181", "For a single broker, remove this property"),
+        ("KAFKA_PROCESS_ROLES=controller", "no nodes that are only controllers"),
+        ("KAFKA_NODE_ID=1 KAFKA_BROKER_ID=2", "differs from node.id"),
+        ("KAFKA_LOG_DIRS=/a,/b", "one data directory"),
+        ("KAFKA_LOG_RETENTION_HOURS=7d", "variable KAFKA_LOG_RETENTION_HOURS"),
+        ("KAFKA_LOG_CLEANUP_POLICY=keep", "`log.cleanup.policy`"),
+        ("KAFKA_LISTENERS=localhost:9092", "not a list of NAME://HOST:PORT"),
+        ("KAFKA_LISTENERS=PLAINTEXT://elsewhere:9092", "failed to look up the host \"elsewhere\""),
+        ("KAFKA_LISTENERS=OUTSIDE://:9092", "OUTSIDE has no security protocol"),
+        ("KAFKA_ADVERTISED_LISTENERS=SSL://a:9092", "`listeners` is missing"),
+        ("KAFKA_CONTROLLER_QUORUM_VOTERS=1@a:1,2@b:1", "has 2 voters"),
+        ("KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS=a:9093", "lacks the IDs of the voters"),
+        ("KAFKA_AUTHORIZER_CLASS_NAME=StandardAuthorizer", "applies ACLs only if"),
+    ] {
+        check_rejected(variables, expected);
+    }
+    check("KAFKA_AUTHORIZER_CLASS_NAME=A KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND=true", "");
+    check("KAFKA_AUTHORIZER_CLASS_NAME=A KAFKA_SUPER_USERS=User:ANONYMOUS", "");
+}
+
+/// A plain listener allows plain text for all listeners, so varve's own checks would accept these.
+#[test]
+fn a_secure_listener_never_becomes_plain() {
+    let with = |protocol: &str, further: &str| {
+        format!(
+            "KAFKA_LISTENERS=PLAINTEXT://:9092,OUT_1://:9093 \
+             KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=PLAINTEXT:PLAINTEXT,OUT_1:{protocol} {further}"
+        )
+    };
+    let tls = "VARVE_LISTENERS__OUT_1__TLS__CERT=c VARVE_LISTENERS__OUT_1__TLS__KEY=k";
+    check_rejected(&with("SSL", ""), "set listeners.out_1.tls.cert, listeners.out_1.tls.key, for");
+    check_rejected(&with("SASL_PLAINTEXT", ""), "as VARVE_LISTENERS__OUT_1__AUTH");
+    check_rejected(&with("SASL_SSL", tls), "set listeners.out_1.auth, for");
+    for variable in ["KAFKA_SSL_CLIENT_AUTH", "KAFKA_LISTENER_NAME_OUT_1_SSL_CLIENT_AUTH"] {
+        let further = format!("{tls} {variable}=required");
+        check_rejected(&with("SSL", &further), "set listeners.out_1.tls.client_ca, for");
+    }
+    load(&with("SSL", tls)).unwrap();
+    check_rejected(
+        "KAFKA_LISTENERS=PLAINTEXT://:9092,C://localhost:9093 KAFKA_CONTROLLER_LISTENER_NAMES=C
+         KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=C:SSL KAFKA_CONTROLLER_QUORUM_VOTERS=1@localhost:9093",
+        "set listeners.internal.tls.cert",
+    );
+}
+
+#[test]
+fn a_properties_file_converts_to_a_file_with_the_same_effect() {
+    let text = "process.roles=broker,controller\nnode.id=1\n\
+        controller.quorum.bootstrap.servers=localhost:9093\ncontroller.listener.names=CONTROLLER\n\
+        listeners=PLAINTEXT://:9092,\\\n    CONTROLLER://:9093\n\
+        advertised.listeners=PLAINTEXT://localhost:9092,CONTROLLER://localhost:9093\n\
+        # A comment.\nlog.retention.hours = 48\nnum.io.threads=8\n";
+    let loaded = Sources::builder().text("server.properties", text).build().load().unwrap();
+    let converted = loaded.to_file();
+    assert!(converted.contains("#   num.io.threads\n"), "{converted}");
+    assert!(converted.contains("cluster.voters = [\"1@localhost:9093\"]\n"), "{converted}");
+    let again = Sources::builder().text("varve.toml", &converted).build().load().unwrap();
+    assert_eq!(again.config, loaded.config);
+}
