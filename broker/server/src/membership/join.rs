@@ -135,21 +135,41 @@ impl Membership {
             return;
         }
         if self.cluster_id().is_none() && last == 0 {
-            tracing::warn!(
-                missing = list(&missing_of(&status.first_voters)),
-                "waiting for the other voters: this broker's data directory is new, and no broker \
-                 of an existing cluster is connected. A new cluster forms once all of \
-                 cluster.voters are connected with new data directories. Start the missing \
-                 voters. If the brokers have records but have lost their metadata, stop them, and \
-                 see 'varve recover --help'"
-            );
+            match &missing_of(&status.first_voters)[..] {
+                [] => tracing::warn!(
+                    "waiting for a cluster to form: this broker's data directory is new, and it \
+                     reaches all voters. If this lasts, check that they reach each other, and read \
+                     their logs. If the brokers have records but have lost their metadata, stop \
+                     them, and see 'varve recover --help'"
+                ),
+                missing => tracing::warn!(
+                    missing = list(missing),
+                    "waiting for the other voters: this broker's data directory is new, and no \
+                     broker of an existing cluster is connected. A new cluster forms once all of \
+                     cluster.voters are connected with new data directories. Start the missing voters"
+                ),
+            }
             return;
         }
         let absent = missing_of(&status.membership.voters);
         let voters = list(&status.membership.voters);
         let missing = list(&absent);
         let leader = list(status.role.leader.as_slice());
-        if status.doubt.is_some() {
+        if status.doubt.is_some() && absent.is_empty() && status.role.leader.is_none() {
+            tracing::warn!(
+                voters,
+                term,
+                last_index = last,
+                "waiting for an operator: this broker's metadata log is new, damaged or restored, and \
+                 it reaches all voters, but they have no leader. If this lasts although they reach \
+                 each other, a majority has lost its log, and committed metadata may be lost. If \
+                 their disks are gone, or all logs are damaged, see 'varve recover --help'. Otherwise \
+                 continue with the most complete log: stop those voters, restore backups if you have \
+                 any, and run 'varve storage mark-restored' on each"
+            );
+            return;
+        }
+        if status.doubt.is_some() && !absent.is_empty() {
             tracing::warn!(
                 voters,
                 missing,
@@ -158,10 +178,7 @@ impl Membership {
                 last_index = last,
                 "waiting for the other voters: this broker's metadata log is new, damaged or \
                  restored, so it does not vote before all other voters have reported their logs. \
-                 Start the missing voters. If none is missing and a majority has lost its log, \
-                 committed metadata may be lost. If their disks are gone, or all logs are damaged, see \
-                 'varve recover --help'. Otherwise continue with the most complete log: stop those \
-                 voters, restore backups if you have any, and run 'varve storage mark-restored' on each"
+                 Start the missing voters. If their disks are gone, see 'varve recover --help'"
             );
             return;
         }
