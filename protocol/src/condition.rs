@@ -93,6 +93,8 @@ coded! {
         SlowDisk = 3 => "slow disk",
         /// Messages to or from other brokers are late or lost.
         SlowLink = 4 => "slow link to other brokers",
+        /// Its disk or its links look slow while the kernel throttles it. Since cluster version 8.
+        ProcessorLimit = 5 => "processor limit that is too low",
     }
 
     /// What a broker does with the bucket.

@@ -49,6 +49,13 @@ pub(crate) fn diagnose<K: Ord>(
     if 2 * (faults.len() + behind_slow_links.len()) < reports.len() {
         faults.extend(behind_slow_links.into_iter().map(|id| (id, BrokerFault::SlowLink)));
     }
+    for (id, fault) in &mut faults {
+        if reports[id].is_throttled
+            && matches!(fault, BrokerFault::SlowDisk | BrokerFault::SlowLink)
+        {
+            *fault = BrokerFault::ProcessorLimit;
+        }
+    }
     faults
 }
 
@@ -111,7 +118,7 @@ fn diagnose_links<K: Ord>(reports: &Reports<'_>, blame: impl Fn(BrokerId) -> K) 
 
 #[cfg(test)]
 mod tests {
-    use BrokerFault::{FailedDisk, FullDisk, HungDisk, SlowDisk, SlowLink};
+    use BrokerFault::{FailedDisk, FullDisk, HungDisk, ProcessorLimit, SlowDisk, SlowLink};
 
     use super::*;
 
@@ -164,6 +171,15 @@ mod tests {
         check(&[at_limit(syncs(500)), healthy(), healthy()], &[]);
         check(&[at_limit(waits(900)), healthy(), healthy()], &[]);
         check(&[at_limit(waits(4_000)), healthy(), healthy()], &[(1, HungDisk)]);
+    }
+
+    /// Regression: the disk was blamed.
+    #[test]
+    fn a_throttled_broker_that_is_slow_lacks_processor_time() {
+        let throttled = |report| HealthReport { is_throttled: true, ..report };
+        check(&[throttled(syncs(500)), healthy(), healthy()], &[(1, ProcessorLimit)]);
+        check(&[throttled(misses(&[2, 3])), healthy(), healthy()], &[(1, ProcessorLimit)]);
+        check(&[throttled(healthy()), healthy(), healthy()], &[]);
     }
 
     #[test]

@@ -27,6 +27,21 @@ fn failed_disk(broker: i32) -> Finding {
         .next("repair or replace the disk, then restart the broker", "varve cluster health --watch")
 }
 
+fn processor_limit(broker: i32) -> Finding {
+    Finding::new(
+        "processor-limit",
+        format!("broker {broker} has a {}", BrokerFault::ProcessorLimit),
+    )
+    .evidence(
+        "the kernel has throttled it in most periods, so its disk and its links look slow too"
+            .to_owned(),
+    )
+    .next(
+        "raise or remove the CPU limit of its container or service",
+        "varve cluster health --watch",
+    )
+}
+
 impl Facts {
     /// A lost quorum, and then what is wrong with each wanted broker.
     pub(crate) fn broker_causes(&self, is_wanted: impl Fn(i32) -> bool) -> Vec<Finding> {
@@ -201,6 +216,16 @@ impl Facts {
             .or(slow_link
                 .filter(|_| self.slow_links(id).count() > 1 || self.activity.len() == 2)
                 .map(|_| BrokerFault::SlowLink))?;
+        // Each duration that a throttled broker measures includes the time without a processor.
+        let throttling = self.processor_limit(id);
+        let fault = match fault {
+            BrokerFault::HungDisk | BrokerFault::SlowDisk | BrokerFault::SlowLink
+                if throttling.is_some() =>
+            {
+                BrokerFault::ProcessorLimit
+            }
+            other => other,
+        };
         let ejection = broker.ejected_for.as_ref().and_then(|_| {
             self.last_event(&Subject::Broker { id }, |transition| *transition == Ejected)
         });
@@ -237,6 +262,9 @@ impl Facts {
                  syncs are normal, set broker.ejection.enable=false",
                 "varve cluster events --since -10m",
             ),
+            BrokerFault::ProcessorLimit => {
+                return Some(throttling.unwrap_or_else(|| processor_limit(id).since(since_ms)));
+            }
             BrokerFault::SlowLink => (
                 "slow-link",
                 slow_link.map(|(peer, _)| format!("its pings to broker {peer} are late")),
@@ -249,6 +277,12 @@ impl Facts {
         });
         let finding = Finding::new(kind, format!("broker {id} has a {fault}"));
         Some(finding.since(since_ms).evidence(evidence).evidence(ejected).next(advice, command))
+    }
+
+    pub(crate) fn processor_limit(&self, broker: i32) -> Option<Finding> {
+        let mut incidents = self.lasting_incidents(broker);
+        let incident = incidents.find(|incident| incident.kind == IncidentKind::ProcessorLimit)?;
+        Some(processor_limit(broker).since(incident.since_ms))
     }
 
     /// By running peer. Both ends report a slow link, so the broker with several is the sick one.

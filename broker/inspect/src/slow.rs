@@ -85,7 +85,8 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
         let slowest = slow.into_iter().max_by_key(|(_, activity, _)| {
             activity.samples.last().map(|sample| sample.produce_p99_us)
         });
-        findings.extend(slowest.map(|(.., finding)| finding.evidence(others)));
+        let slowest = slowest.map(|(id, _, finding)| facts.processor_limit(id).unwrap_or(finding));
+        findings.extend(slowest.map(|finding| finding.evidence(others)));
     }
     findings
 }

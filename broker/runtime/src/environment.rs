@@ -78,6 +78,11 @@ pub trait Environment: Send + Sync {
     /// What the process may use.
     fn resources(&self) -> Resources;
 
+    /// `None` if the system does not limit the processor time of the process, or does not report it.
+    fn throttling(&self) -> Option<Throttling> {
+        None
+    }
+
     /// Ends the process with an error. In a simulation this returns, and no task runs again.
     fn exit(&self);
 
@@ -132,6 +137,15 @@ pub struct Resources {
     pub processors: usize,
     /// The maximum number of file descriptors.
     pub open_files_max: u64,
+}
+
+/// How often a process has used up its processor time, such as the CPU limit of a container.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Throttling {
+    /// The periods of the limit in which it has run. One lasts 100 ms by default.
+    pub periods: u64,
+    /// The periods in which the kernel has then stopped it.
+    pub throttled_periods: u64,
 }
 
 /// A port that listens for connections.

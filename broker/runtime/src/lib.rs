@@ -24,6 +24,7 @@ pub mod vitals;
 pub use current::{enter, with_environment};
 pub use environment::{
     Acceptor, BoxFuture, Environment, Executor, Job, Resources, Signal, Socket, Stream, ThreadKind,
+    Throttling,
 };
 pub use os::cgroup::available_memory;
 pub use os::{set_client_keepalive, set_keepalive};

@@ -23,6 +23,7 @@ use varve_storage::{DataDir, DataDirError};
 
 use crate::environment::{
     Acceptor, BoxFuture, Environment, Executor, Job, Resources, Signal, Socket, ThreadKind,
+    Throttling,
 };
 
 /// The connections that can wait to be accepted. Many clients connect at once after a failover.
@@ -137,6 +138,10 @@ impl Environment for OperatingSystem {
             processors: std::thread::available_parallelism().map_or(1, usize::from),
             open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         }
+    }
+
+    fn throttling(&self) -> Option<Throttling> {
+        cgroup::throttling()
     }
 
     fn exit(&self) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::Throttling;
 use varve_runtime::vitals::FinishedSyncs;
 
 use crate::volume_load::VolumeLoad;
@@ -20,6 +21,8 @@ const LATE_PINGS_MIN: u32 = 6;
 /// If all pings to the other brokers were late, a slow link would need this many more late pings. So
 /// in a network that delays a sixth of all pings, only a link that delays every ping is slow.
 const NOISE_PINGS: u32 = 60;
+/// A short burst of work, such as a start, is throttled in fewer periods.
+const THROTTLED_PERIODS_MIN: u64 = 5;
 
 #[derive(Debug, Default)]
 pub(crate) struct HealthSamples {
@@ -29,6 +32,8 @@ pub(crate) struct HealthSamples {
     /// For each interval in which the disk was syncing: how long a sync took, and the appended bytes.
     disk: VecDeque<(Duration, u64)>,
     pub(crate) volume: VolumeLoad,
+    /// The totals at each sample.
+    throttling: VecDeque<Throttling>,
     pings: BTreeMap<BrokerId, Pings>,
     /// The shortest round trip to each broker since the start.
     distances: BTreeMap<BrokerId, Duration>,
@@ -60,6 +65,10 @@ impl HealthSamples {
         if self.appended_bytes > 0 && (mean.is_some() || !unfinished.is_zero()) {
             push(&mut self.disk, (mean.unwrap_or_default().max(unfinished), bytes));
         }
+    }
+
+    pub(crate) fn on_throttling(&mut self, totals: Throttling) {
+        push(&mut self.throttling, totals);
     }
 
     pub(crate) fn on_ping(&mut self, peer: BrokerId, is_late: bool) {
@@ -105,8 +114,17 @@ impl HealthSamples {
             sync_ms: i64::try_from(times[SAMPLES_MAX / 2].as_millis()).unwrap_or(i64::MAX),
             appended_bytes_per_second: i64::try_from(rate).unwrap_or(i64::MAX),
             slow_peers: self.slow_peers(),
+            is_throttled: self.is_throttled(),
             ..HealthReport::default()
         }
+    }
+
+    /// Whether the kernel has stopped this broker in most of its recent periods.
+    fn is_throttled(&self) -> bool {
+        self.throttling.front().zip(self.throttling.back()).is_some_and(|(first, last)| {
+            let throttled = last.throttled_periods.saturating_sub(first.throttled_periods);
+            throttled >= THROTTLED_PERIODS_MIN.max(last.periods.saturating_sub(first.periods) / 2)
+        })
     }
 
     /// The brokers whose pings are late much more often than those to the others.
@@ -132,6 +150,24 @@ fn push<T>(samples: &mut VecDeque<T>, sample: T) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_broker_is_throttled_while_most_periods_are() {
+        let mut samples = HealthSamples::default();
+        let mut totals = Throttling { periods: 900, throttled_periods: 800 };
+        let mut after = |count: usize, throttled_of_ten: u64| {
+            for _ in 0..count {
+                totals.periods += 10;
+                totals.throttled_periods += throttled_of_ten;
+                samples.on_throttling(totals);
+            }
+            samples.summary().is_throttled
+        };
+        assert!(!after(1, 10));
+        assert!(!after(SAMPLES_MAX, 4));
+        assert!(after(SAMPLES_MAX, 6));
+        assert!(!after(SAMPLES_MAX, 0));
+    }
 
     /// Each interval has ten syncs of this duration, and 1 MB of records.
     fn sync(samples: &mut HealthSamples, intervals: usize, sync_ms: u64) -> i64 {

@@ -57,6 +57,8 @@ message! {
         0 => is_volume_at_limit: bool = false, 0..;
         // About the size of the records that it stores only for an undo.
         1 => kept_bytes: u64 = 0, 0..;
+        // It uses up its processor limit, which delays its syncs and its pings.
+        2 => is_throttled: bool = false, 0..;
     }
 }
 

@@ -25,6 +25,8 @@ variants! {
         6 => SlowLink { peer: i32 },
         /// A log had records that cannot be read.
         7 => Unreadable,
+        /// The kernel has stopped the broker in most periods of its processor limit.
+        8 => ProcessorLimit,
     }
 }
 
@@ -41,6 +43,7 @@ impl IncidentKind {
             | Self::SlowSyncs
             | Self::SlowLink { .. }
             | Self::Unreadable
+            | Self::ProcessorLimit
             | Self::Other => Resource::CLUSTER,
         }
     }

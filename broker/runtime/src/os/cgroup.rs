@@ -1,7 +1,10 @@
-//! The memory that the process may use: the limit of its container, or a share of the machine.
+//! The limits of the process's container: how much memory it may use, and how often it is throttled.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use crate::environment::Throttling;
 
 /// Version 1 of cgroups reports a number near `i64::MAX` if there is no limit.
 const LIMIT_BYTES_MAX: u64 = 1 << 60;
@@ -31,27 +34,51 @@ fn machine_bytes(text: &str) -> Option<u64> {
     kib.checked_mul(1_024)
 }
 
-/// The lowest memory limit of this process's cgroups. `groups` is the content of
-/// `/proc/self/cgroup`, with lines such as `4:memory:/PATH` (version 1) and `0::/PATH` (version 2).
+/// The lowest memory limit of this process's cgroups.
 fn memory_limit(mount: &Path, groups: &str) -> Option<u64> {
-    let limits = groups.lines().filter_map(|line| {
-        let (_, line) = line.split_once(':')?;
-        let (controllers, group) = line.split_once(':')?;
-        let (root, file) = if controllers.is_empty() {
-            (mount.to_path_buf(), "memory.max")
-        } else if controllers.split(',').any(|controller| controller == "memory") {
-            (mount.join("memory"), "memory.limit_in_bytes")
-        } else {
-            return None;
+    let files = directories(mount, groups, "memory")
+        .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|file| group.join(file)));
+    files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+}
+
+/// The counters of the innermost cgroup that has them. The kernel answers from its memory.
+pub(crate) fn throttling() -> Option<Throttling> {
+    static FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let directories = directories(Path::new("/sys/fs/cgroup"), &groups, "cpu");
+        directories.map(|group| group.join("cpu.stat")).find(|file| read_throttling(file).is_some())
+    });
+    read_throttling(FILE.as_ref()?)
+}
+
+fn read_throttling(file: &Path) -> Option<Throttling> {
+    let text = fs::read_to_string(file).ok()?;
+    let counter = |name| text.lines().find_map(|line| line.strip_prefix(name))?.parse().ok();
+    Some(Throttling {
+        periods: counter("nr_periods ")?,
+        throttled_periods: counter("nr_throttled ")?,
+    })
+}
+
+/// The directories of this process's cgroups for a controller, each before its parents. `groups` is the
+/// content of `/proc/self/cgroup`, with lines such as `4:memory:/PATH` (version 1) and `0::/PATH` (version 2).
+fn directories(mount: &Path, groups: &str, controller: &str) -> impl Iterator<Item = PathBuf> {
+    let mut found = Vec::new();
+    for (controllers, group) in
+        groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'))
+    {
+        let root = match controllers {
+            "" => mount.to_path_buf(),
+            _ if controllers.split(',').any(|name| name == controller) => mount.join(controller),
+            _ => continue,
         };
         // A group is also subject to the limits of its parents. In a container, the group may not
         // be visible, and the root has its limit.
         let group = root.join(group.trim_start_matches('/'));
         let parents = group.ancestors().take_while(|parent| parent.starts_with(&root));
-        let texts = parents.filter_map(|parent| fs::read_to_string(parent.join(file)).ok());
-        texts.filter_map(|text| text.trim().parse::<u64>().ok()).min()
-    });
-    limits.min()
+        found.extend(parents.map(Path::to_path_buf));
+    }
+    found.into_iter()
 }
 
 #[cfg(test)]
@@ -67,6 +94,19 @@ mod tests {
         assert_eq!(choose_memory(None, Some(6 << 30)), Some(2 << 30));
         assert_eq!(choose_memory(None, Some(1 << 30)), Some(512 << 20));
         assert_eq!(choose_memory(unlimited, None), None);
+    }
+
+    #[test]
+    fn only_a_cgroup_with_the_processor_controller_counts_periods() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "usage_usec 9\n").unwrap();
+        assert_eq!(read_throttling(file.path()), None);
+        fs::write(&file, "usage_usec 9\nnr_periods 70\nnr_throttled 3\nthrottled_usec 5\n")
+            .unwrap();
+        assert_eq!(
+            read_throttling(file.path()),
+            Some(Throttling { periods: 70, throttled_periods: 3 })
+        );
     }
 
     #[test]

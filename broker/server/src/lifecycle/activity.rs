@@ -163,6 +163,9 @@ fn record_lasting_incidents(broker: &Broker) {
     if report.sync_ms >= SLOW_SYNC_MS_MIN && !report.is_volume_at_limit {
         record(IncidentKind::SlowSyncs);
     }
+    if report.is_throttled {
+        record(IncidentKind::ProcessorLimit);
+    }
     report.slow_peers.iter().for_each(|peer| record(IncidentKind::SlowLink { peer: peer.0 }));
     if broker.vitals.disk().unreadable_logs > 0 {
         record(IncidentKind::Unreadable);

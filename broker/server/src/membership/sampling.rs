@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use varve_metadata::topic_config::EJECTION_ROUND_TRIP;
 use varve_net::peers::Peers;
 use varve_protocol::vocabulary::BrokerId;
-use varve_runtime::clock;
 use varve_runtime::spawn::Tasks;
+use varve_runtime::{clock, with_environment};
 use varve_storage::Disk;
 
 use crate::broker::Broker;
@@ -44,7 +44,11 @@ pub(super) async fn take_samples(
             Duration::from_millis(layers.broker_integer(EJECTION_ROUND_TRIP).unsigned_abs());
 
         let traffic = broker.disk.traffic();
+        let throttling = with_environment(|environment| environment.throttling());
         let mut samples = broker.health_samples.lock();
+        if let Some(totals) = throttling {
+            samples.on_throttling(totals);
+        }
         if let Some(traffic) = traffic {
             samples.volume.on_sample(clock::monotonic(), traffic, broker.vitals.appended_bytes());
         }
