@@ -9,6 +9,7 @@ x-broker: &broker
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  healthcheck: {test: [CMD, varve, broker, --ready], interval: 2s, retries: 30}
 
 # Other containers use the listener `kafka`, and programs on the host use the listener `host`.
 x-environment: &environment
