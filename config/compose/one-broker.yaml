@@ -1,5 +1,5 @@
 # One broker for development. There is no TLS and no login, so all ports are on 127.0.0.1.
-# Load the image first: docs/install.md.
+# Load the image first: docs/tasks/install.md.
 name: varve
 
 services:
