@@ -2,7 +2,7 @@
 
 import sys
 
-from testcontainers.kafka import KafkaContainer
+from testcontainers.community.kafka import KafkaContainer
 
 with KafkaContainer(sys.argv[1]) as kafka:
     print(kafka.get_bootstrap_server(), flush=True)
