@@ -318,8 +318,7 @@ async function screenshots() {
 }
 
 (async () => {
-  const args = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"];
-  browser = await chromium.launch({ executablePath: settings.chromium, args });
+  browser = await chromium.launch({ executablePath: settings.chromium, args: settings.args });
   for (const [name, test] of Object.entries(settings.screenshots ? { screenshots } : tests)) {
     const error = await test().then(() => assert.deepEqual(violations.splice(0), [])).catch((it) => it);
     if (name.includes(settings.only)) console.log(JSON.stringify([name, error ? "fail" : "pass", error?.stack.slice(0, 900) ?? ""]));

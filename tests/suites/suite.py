@@ -29,6 +29,7 @@ import time
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 BLOCK_PORTS = 20
+PLAYWRIGHT_VERSION = "1.64.1"
 # tests/peers/kafka gives the controller the port that is this much higher.
 KAFKA_CONTROLLER_DISTANCE = 5000
 CACHE = pathlib.Path(
@@ -80,6 +81,25 @@ def venv(name, requirements):
         run([python, "-m", "pip", "install", "-q", *requirements])
         stamp.write_text(wanted)
     return python
+
+
+def browser_script(script, settings, environment=os.environ):
+    """Runs a script with Playwright and Chromium, and returns the results that it prints."""
+    node, chromium = need("node", "it comes with Node.js 18 or later"), need("chromium", "a package of Debian")
+    place = CACHE / f"playwright-{PLAYWRIGHT_VERSION}"
+    if not (place / "node_modules" / "playwright-core").exists():
+        say(f"installing playwright-core {PLAYWRIGHT_VERSION}")
+        place.mkdir(parents=True, exist_ok=True)
+        (place / "package.json").write_text('{"private": true}')
+        run([need("npm", "it comes with Node.js"), "install", "--silent", "--no-audit", "--no-fund",
+             f"playwright-core@{PLAYWRIGHT_VERSION}"], cwd=place)
+    options = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"]
+    done = subprocess.run([node, HERE / script, json.dumps(settings | {"chromium": chromium, "args": options})], text=True,
+                          stdout=subprocess.PIPE, env=dict(environment, NODE_PATH=str(place / "node_modules")), timeout=900)
+    results = {test: (outcome, detail) for test, outcome, detail in map(json.loads, done.stdout.splitlines())}
+    if done.returncode != 0:
+        results["the script exits without an error"] = ("fail", f"exit code {done.returncode}")
+    return results
 
 
 def varve_binary():
