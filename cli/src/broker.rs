@@ -10,6 +10,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::debug_fn;
 use varve_config::{ConfigError, EXIT_CONFIG, KafkaNotes, Loaded, LogOutputConfig, Sources};
+use varve_decode::Registry;
 use varve_server::data_dir::DataDirError;
 use varve_server::lifecycle::{self, RunningBroker};
 use varve_server::start_error::StartError;
@@ -63,6 +64,10 @@ pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
     if arguments.ready {
         return ready::check(&loaded.config.http);
     }
+    let registry = Registry::open(&loaded.config.schema_registry).map_err(|error| {
+        CliError::failed(error).help("check the keys in schema_registry").print();
+        CliError::reported(EXIT_CONFIG)
+    })?;
     if arguments.check {
         varve_server::check_files(&loaded.config).map_err(|error| {
             start_failed(error).print();
@@ -76,13 +81,18 @@ pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
     // Records, credentials and the audit log are private.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     let mut output = LogOutput::start(std::io::stderr());
-    let served = serve(arguments, loaded, &output);
+    let served = serve(arguments, loaded, registry, &output);
     // The process ends even if its log is blocked.
     let _ = output.flush();
     served
 }
 
-fn serve(arguments: &BrokerArgs, loaded: Loaded, log: &LogOutput) -> Result<(), CliError> {
+fn serve(
+    arguments: &BrokerArgs,
+    loaded: Loaded,
+    registry: Option<Registry>,
+    log: &LogOutput,
+) -> Result<(), CliError> {
     let set_filter = start_log(&loaded.config.log, log.clone())?;
     if arguments.supervised && !has_line(&mut std::io::stdin().lock())? {
         // The parent process exited before it sent the start line.
@@ -93,8 +103,9 @@ fn serve(arguments: &BrokerArgs, loaded: Loaded, log: &LogOutput) -> Result<(), 
     let parent_is_gone = arguments.supervised.then(|| watch_parent(Arc::clone(&serves)));
     let config = Arc::new(loaded.config.clone());
     let data_dir = config.data_dir.clone();
-    let running =
-        lifecycle::start(config, varve_console::pages(), |metadata| log.use_names_of(metadata));
+    let running = lifecycle::start(config, varve_console::pages(registry), |metadata| {
+        log.use_names_of(metadata)
+    });
     let running = running.map_err(start_failed)?;
     if let Err(error) = set_access(&data_dir, 0o700) {
         tracing::info!(%error, "failed to make the data directory private; new files in it are private");

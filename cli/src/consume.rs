@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -14,8 +12,10 @@ use varve_client::{
     Admin, CommitPolicy, ConfigResource, Consumer, ConsumerRecord, IsolationLevel, OffsetReset,
     OffsetSpec, PartitionBounds, ShareConsumer, TopicPartition,
 };
+use varve_decode::{DecodedRecord, Decoder};
 
 use super::connection::ConnectionArgs;
+use super::decoding::{DecodingArgs, decode};
 use super::exit::CliError;
 use super::format::{Format, RecordView};
 use super::name_filter::matching;
@@ -68,18 +68,20 @@ pub(crate) struct ConsumeArgs {
     #[arg(short, long, default_value = "json", value_name = "FORMAT")]
     format: String,
     /// With -f json: omit keys, values and headers
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["decode", "schema_registry"])]
     meta_only: bool,
     /// Only records of committed transactions
     #[arg(long)]
     read_committed: bool,
+    #[command(flatten)]
+    decoding: DecodingArgs,
 }
 
 pub(crate) async fn run(
     connection: &ConnectionArgs,
     arguments: &ConsumeArgs,
 ) -> Result<(), CliError> {
-    let printer = Printer::new(arguments)?;
+    let mut printer = Printer::new(arguments)?;
     let client = connection.connect().await?;
     let admin = client.admin();
     let topics = matching(&admin, &arguments.topics, arguments.regex).await?;
@@ -94,7 +96,7 @@ pub(crate) async fn run(
         let prefetch = arguments.num.unwrap_or(SHARE_BATCH_MAX).clamp(1, SHARE_BATCH_MAX) as usize;
         let queue =
             client.share_consumer(group).subscribe(topics).prefetch(prefetch).build().await?;
-        let outcome = read_shared(&queue, &printer, arguments.num).await;
+        let outcome = read_shared(&queue, &mut printer, arguments.num).await;
         queue.close().await;
         return outcome;
     }
@@ -179,7 +181,7 @@ async fn note_start(admin: &Admin, group: &str, topics: &[String]) {
 /// Prints records of a share group, and accepts them after the write.
 async fn read_shared(
     queue: &ShareConsumer,
-    printer: &Printer,
+    printer: &mut Printer,
     count_max: Option<u64>,
 ) -> Result<(), CliError> {
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -202,7 +204,7 @@ async fn read_shared(
         let mut text = Vec::new();
         for record in &records {
             printed += 1;
-            printer.print(record, None, printed, &mut text)?;
+            printer.print(record, None, printed, &mut text).await?;
         }
         // The locks are renewed while the output blocks.
         tokio::select! {
@@ -337,7 +339,10 @@ impl Reader {
                 true => consumer.bounds(&record.topic_partition()),
                 false => None,
             };
-            self.printer.print(&record, bounds, self.printed, &mut self.output.text)?;
+            let printing = self.printer.print(&record, bounds, self.printed, &mut self.output.text);
+            if let Err(error) = printing.await {
+                return self.output.flush(consumer).and(Err(error));
+            }
             if let Some(left) = &mut self.left {
                 *left -= 1;
             }
@@ -365,46 +370,70 @@ impl Reader {
 }
 
 /// How records are printed.
-enum Printer {
-    Json { meta_only: bool },
+struct Printer {
+    layout: Layout,
+    decoder: Option<Decoder>,
+}
+
+enum Layout {
+    Json,
+    Metadata,
     Format(Format),
 }
 
 impl Printer {
     fn new(arguments: &ConsumeArgs) -> Result<Self, CliError> {
-        if arguments.format == "json" {
-            return Ok(Self::Json { meta_only: arguments.meta_only });
-        }
-        let format = Format::parse(&arguments.format).map_err(CliError::usage)?;
-        format.check_consumed().map_err(CliError::usage)?;
-        Ok(Self::Format(format))
+        let layout = match &*arguments.format {
+            "json" if arguments.meta_only => Layout::Metadata,
+            "json" => Layout::Json,
+            text => {
+                let format = Format::parse(text).map_err(CliError::usage)?;
+                format.check_consumed().map_err(CliError::usage)?;
+                Layout::Format(format)
+            }
+        };
+        Ok(Self { layout, decoder: arguments.decoding.decoder()? })
     }
 
     /// Whether the format has one of %[ %| %].
     fn wants_bounds(&self) -> bool {
-        matches!(self, Self::Format(format) if format.has_bounds())
+        matches!(&self.layout, Layout::Format(format) if format.has_bounds())
     }
 
-    fn print(
-        &self,
+    async fn print(
+        &mut self,
         record: &ConsumerRecord,
         bounds: Option<PartitionBounds>,
         number: u64,
         out: &mut Vec<u8>,
     ) -> Result<(), CliError> {
-        match self {
-            Self::Json { meta_only } => {
-                let json = JsonRecord::new(record, *meta_only);
-                serde_json::to_writer(&mut *out, &json).map_err(CliError::failed)?;
-                out.push(b'\n');
+        let decoded = match &mut self.decoder {
+            Some(decoder) => decode(decoder, record).await?,
+            None => DecodedRecord::raw(record),
+        };
+        let written = match &self.layout {
+            Layout::Json => serde_json::to_writer(&mut *out, &decoded),
+            Layout::Metadata => {
+                let ConsumerRecord { ref topic, partition, offset, timestamp_ms, .. } = *record;
+                let metadata = Metadata { topic, partition, offset, timestamp: timestamp_ms };
+                serde_json::to_writer(&mut *out, &metadata)
             }
-            Self::Format(format) => format.print(&view(record, bounds, number), out),
-        }
-        Ok(())
+            Layout::Format(format) => {
+                format.print(&view(&decoded, bounds, number), out);
+                return Ok(());
+            }
+        };
+        out.push(b'\n');
+        written.map_err(CliError::failed)
     }
 }
 
-fn view(record: &ConsumerRecord, bounds: Option<PartitionBounds>, number: u64) -> RecordView<'_> {
+fn view<'a>(
+    decoded: &'a DecodedRecord<'_>,
+    bounds: Option<PartitionBounds>,
+    number: u64,
+) -> RecordView<'a> {
+    let record = decoded.record;
     RecordView {
         attributes: record.attributes.0,
         producer_id: record.producer_id,
@@ -417,8 +446,8 @@ fn view(record: &ConsumerRecord, bounds: Option<PartitionBounds>, number: u64) -
         offset: record.offset,
         timestamp_ms: record.timestamp_ms,
         leader_epoch: record.leader_epoch,
-        key: record.key.as_deref(),
-        value: record.value.as_deref(),
+        key: decoded.key_bytes(),
+        value: decoded.value_bytes(),
         headers: record
             .headers
             .iter()
@@ -429,85 +458,11 @@ fn view(record: &ConsumerRecord, bounds: Option<PartitionBounds>, number: u64) -
     }
 }
 
-/// A record as one line of JSON. Bytes that are not valid UTF-8 are encoded in base64, in a field
-/// whose name ends with `_base64`.
+/// A record as one line of JSON, without its key, value and headers.
 #[derive(Serialize)]
-struct JsonRecord {
-    topic: String,
+struct Metadata<'a> {
+    topic: &'a str,
     partition: i32,
     offset: i64,
     timestamp: i64,
-    #[serde(flatten)]
-    payload: Option<JsonPayload>,
-}
-
-#[derive(Serialize)]
-struct JsonPayload {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
-    /// `null` for a tombstone.
-    #[serde(skip_serializing_if = "is_in_base64")]
-    value: Value,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    headers: Vec<JsonHeader>,
-}
-
-#[derive(Serialize)]
-struct JsonHeader {
-    key: String,
-    #[serde(skip_serializing_if = "is_in_base64")]
-    value: Value,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
-}
-
-/// A value in JSON. For `InBase64`, the field that ends with `_base64` contains the value.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum Value {
-    Text(String),
-    Null,
-    #[serde(skip)]
-    InBase64,
-}
-
-fn is_in_base64(value: &Value) -> bool {
-    matches!(value, Value::InBase64)
-}
-
-fn value_of(bytes: Option<&[u8]>) -> (Value, Option<String>) {
-    match bytes.map(|bytes| (std::str::from_utf8(bytes), bytes)) {
-        None => (Value::Null, None),
-        Some((Ok(text), _)) => (Value::Text(text.to_owned()), None),
-        Some((Err(_), bytes)) => (Value::InBase64, Some(STANDARD.encode(bytes))),
-    }
-}
-
-impl JsonRecord {
-    fn new(record: &ConsumerRecord, meta_only: bool) -> Self {
-        let payload = (!meta_only).then(|| {
-            let (value, value_base64) = value_of(record.value.as_deref());
-            let (key, key_base64) = match value_of(record.key.as_deref()) {
-                (Value::Text(key), _) => (Some(key), None),
-                (_, key_base64) => (None, key_base64),
-            };
-            let headers = record.headers.iter().map(|header| {
-                let (value, value_base64) = value_of(header.value.as_deref());
-                let key = String::from_utf8_lossy(&header.key).into_owned();
-                JsonHeader { key, value, value_base64 }
-            });
-            JsonPayload { key, key_base64, value, value_base64, headers: headers.collect() }
-        });
-        Self {
-            topic: record.topic.to_string(),
-            partition: record.partition,
-            offset: record.offset,
-            timestamp: record.timestamp_ms,
-            payload,
-        }
-    }
 }

@@ -13,6 +13,7 @@ mod config;
 mod confirmation;
 mod connection;
 mod consume;
+mod decoding;
 mod demo;
 mod dev;
 mod exit;

@@ -133,6 +133,8 @@ settings! {
         listeners: ListenersConfig;
         /// The HTTP port for health checks, metrics, the state of the cluster and the console.
         http: HttpConfig;
+        /// The schema registry with which the console decodes records.
+        schema_registry: SchemaRegistryConfig;
         /// Authentication and authorization.
         security: SecurityConfig;
         /// Memory limits.
@@ -286,6 +288,19 @@ settings! {
         client_ca: Option<PathBuf> = None;
         /// PEM file with the revocation lists of these CAs.
         crl: Option<PathBuf> = None;
+    }
+
+    /// A Confluent-compatible schema registry. The console decodes Avro and Protobuf with its schemas.
+    SchemaRegistryConfig {
+        /// The URL of the registry, such as "https://HOST:8081".
+        url: Option<String> = None;
+        /// The user for HTTP basic authentication. It needs `password_file`, and a URL with https or a
+        /// loopback address.
+        user: Option<String> = None;
+        /// File with the password of `user`.
+        password_file: Option<PathBuf> = None;
+        /// PEM file with the CAs of the registry. If unset, those of the system.
+        ca: Option<PathBuf> = None;
     }
 
     /// An OpenID provider, whose tokens clients use to log in.

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use maud::{Markup, html};
+use varve_decode::{DecodeError, Outcome};
 use varve_inspect::units::size;
 
 const PREVIEW_CHARACTERS_MAX: usize = 240;
@@ -48,8 +49,26 @@ pub(crate) fn preview(bytes: Option<&Bytes>) -> Markup {
     }
 }
 
+/// Like [`preview`], for a key or a value.
+pub(crate) fn decoded_preview(bytes: Option<&Bytes>, outcome: &Outcome) -> Markup {
+    match outcome {
+        Ok(Some(decoded)) => html! {
+            span.badge.accent { (decoded.format.name()) } " " (visible(&decoded.json, PREVIEW_CHARACTERS_MAX))
+        },
+        _ => preview(bytes),
+    }
+}
+
+/// Says why something is not decoded. The reason can quote a schema.
+pub(crate) fn explain(error: &DecodeError) -> Markup {
+    html! {
+        (visible(&error.to_string(), 600)) "."
+        @if let DecodeError::NoRegistry(_) = error { " Set " code { "schema_registry.url" } " in the file of this broker." }
+    }
+}
+
 /// A card with all views that fit, and the best one selected.
-pub(crate) fn viewer(title: &str, bytes: Option<&Bytes>) -> Markup {
+pub(crate) fn viewer(title: &str, bytes: Option<&Bytes>, outcome: &Outcome) -> Markup {
     let Some(bytes) = bytes else {
         return html! { section.card { header { h2 { (title) } } pre.muted { "null" } } };
     };
@@ -58,7 +77,13 @@ pub(crate) fn viewer(title: &str, bytes: Option<&Bytes>) -> Markup {
         text.len() == bytes.len() && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
     };
     let cut = |bytes_max: usize| html! { @if bytes.len() > bytes_max { span.muted { "\n… only the first " (size(bytes_max as u64)) " are shown" } } };
+    let decoded = outcome.as_ref().ok().and_then(Option::as_ref);
+    let decoded_view = decoded.map(|decoded| match decoded.json.len() <= TEXT_BYTES_MAX {
+        true => json(&decoded.json),
+        false => html! { (visible(&decoded.json, TEXT_BYTES_MAX)) },
+    });
     let views = [
+        decoded_view.map(|view| ("Decoded", view)),
         text.filter(is_json).map(|text| ("JSON", json(text))),
         text.map(|text| ("Text", html! { (visible(text, usize::MAX)) (cut(TEXT_BYTES_MAX)) })),
         Some((
@@ -69,11 +94,16 @@ pub(crate) fn viewer(title: &str, bytes: Option<&Bytes>) -> Markup {
     html! {
         section.card.viewer aria-label=(title) {
             header {
-                h2 { (title) " " span.muted { (size(bytes.len() as u64)) } }
+                h2 { (title) " " span.muted { (size(bytes.len() as u64)) }
+                    @if let Some(decoded) = decoded {
+                        " " span.badge.accent { (decoded.format.name()) @if let Some(id) = decoded.schema_id { ", schema " (id) } }
+                    }
+                }
                 div.switch { @for (index, (name, _)) in views.iter().flatten().enumerate() {
                     label { input type="radio" name=(title) value=(name) checked[index == 0]; (name) }
                 } }
             }
+            @if let Err(error) = outcome { p.notice { "Not decoded: " (explain(error)) } }
             @for (name, view) in views.iter().flatten() { pre data-view=(name) tabindex="0" { (view) } }
         }
     }

@@ -14,10 +14,11 @@ use varve_client::acl::{Operation, Resource};
 use varve_client::{
     ConsumerRecord, OffsetSpec, ProducerRecord, RecordPage, TopicDescription, TopicPartition,
 };
+use varve_decode::DecodedRecord;
 use varve_inspect::timestamp;
 use varve_inspect::units::{count, plural, size};
 
-use crate::content::{preview, viewer};
+use crate::content::{decoded_preview, explain, preview, viewer};
 use crate::page::{Page, Section};
 use crate::scan::{PARTITIONS_MAX, Scan, Scanned, offsets, readable_ranges};
 use crate::topic::frame;
@@ -185,14 +186,14 @@ fn time_of(record: &ConsumerRecord) -> String {
         .unwrap_or_else(|_| record.timestamp_ms.to_string())
 }
 
-fn row(record: &ConsumerRecord) -> Markup {
+fn row(DecodedRecord { record, key, value }: &DecodedRecord<'_>) -> Markup {
     html! {
         tr.record {
             td.nowrap { a href=(path_of(&record.topic, record.partition, record.offset)) { (time_of(record)) } }
             td.number { (record.partition) }
             td.number { (record.offset) }
-            td.data.key { (preview(record.key.as_ref())) }
-            td.data { (preview(record.value.as_ref())) }
+            td.data.key { (decoded_preview(record.key.as_ref(), key)) }
+            td.data { (decoded_preview(record.value.as_ref(), value)) }
         }
     }
 }
@@ -225,7 +226,8 @@ async fn records(
 ) -> Result<Markup, Page> {
     let (ranges, [omitted, unavailable]) = selection.ranges(visit, topic).await?;
     let live_url = (selection.from == "live").then(|| selection.live_url(&topic.name, &ranges));
-    let Scanned { rows, record_count, rest } = selection.scan(visit, &topic.name, ranges).await?;
+    let Scanned { rows, record_count, rest, decode_error } =
+        selection.scan(visit, &topic.name, ranges).await?;
     let is_search = !selection.search.is_empty();
     Ok(html! {
         @if omitted > 0 {
@@ -233,6 +235,9 @@ async fn records(
         }
         @if unavailable > 0 {
             p.notice { "This leaves out " (plural(unavailable, "partition")) " without a working leader. The " a href="/ui" { "overview" } " shows why." }
+        }
+        @if let Some(error) = &decode_error {
+            p.notice { "Some records are not decoded" @if is_search { ", so the search sees only their bytes" } ": " (explain(error)) }
         }
         @if let Some(url) = &live_url { p.notice.live data-live=(url) { "New records appear at the top. If there are many, only the newest are shown." } }
         @if !rows.is_empty() || live_url.is_some() {
@@ -289,6 +294,7 @@ async fn find(
 
 pub(crate) async fn show(Extension(visit): Extension<Visit>, place: Place) -> Result<Page, Page> {
     let record = find(&visit, place).await?;
+    let decoded = visit.decoder(CALL_TIMEOUT).decode(&record).await;
     let topic = &*record.topic;
     let path = path_of(&record.topic, record.partition, record.offset);
     let headers = html! { @for header in record.headers.iter().take(HEADERS_SHOWN) { tr { td.data.key { (preview(Some(&header.key))) } td.data { (preview(header.value.as_ref())) } } } };
@@ -312,8 +318,8 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>, place: Place) -> Re
             (stat("Size", size([&record.key, &record.value].iter().map(|field| field.as_ref().map_or(0, |bytes| bytes.len() as u64)).sum())))
             div.stat.wide { dt { "Time (UTC)" } dd { (time_of(&record)) } }
         }
-        (viewer("Value", record.value.as_ref()))
-        (viewer("Key", record.key.as_ref()))
+        (viewer("Value", record.value.as_ref(), &decoded.value))
+        (viewer("Key", record.key.as_ref(), &decoded.key))
         @if !record.headers.is_empty() {
             section.card { header { h2 { "Headers " span.muted { (record.headers.len()) @if record.headers.len() == RecordPage::HEADERS_MAX { " or more" } } } } (table(&["Key", "Value"], headers)) }
         }

@@ -11,6 +11,7 @@ use memchr::memmem::Finder;
 use varve_client::{
     AdminError, ConsumerRecord, IsolationLevel, OffsetSpec, PartitionDescription, TopicPartition,
 };
+use varve_decode::{DecodeError, DecodedRecord, Decoder, Outcome};
 use varve_runtime::clock;
 
 use crate::visit::Visit;
@@ -21,6 +22,10 @@ pub(crate) const PARTITIONS_MAX: usize = 64;
 const SCAN_RECORDS_MAX: usize = 200_000;
 const SCAN_BYTES_MAX: usize = 64 << 20;
 const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a scan waits for a slow schema registry. It is a part of [`SCAN_TIME_MAX`].
+const SCHEMA_WAIT_MAX: Duration = Duration::from_secs(1);
+/// After decoding for this time, a scan lets other pages run.
+const YIELD_INTERVAL: Duration = Duration::from_millis(10);
 /// The offsets of one read grow from the first number to the second, while records are small.
 const WINDOW: Range<i64> = 8..8_192;
 const FETCH_BYTES: Range<usize> = (32 << 10)..(1 << 20);
@@ -66,7 +71,7 @@ pub(crate) struct Scan<'a> {
     /// "key", "value" or "headers"; anything else means all.
     pub(crate) field: &'a str,
     /// Only the row of a record is kept, because the record holds its whole batch in memory.
-    pub(crate) row: fn(&ConsumerRecord) -> Markup,
+    pub(crate) row: fn(&DecodedRecord<'_>) -> Markup,
 }
 
 pub(crate) struct Scanned {
@@ -74,15 +79,22 @@ pub(crate) struct Scanned {
     pub(crate) record_count: usize,
     /// For each partition with more records: the offset that divides them from those of this page.
     pub(crate) rest: BTreeMap<i32, i64>,
+    /// Of the first record that was not decoded.
+    pub(crate) decode_error: Option<DecodeError>,
 }
 
-#[derive(Default)]
 struct Effort {
     records: AtomicUsize,
     bytes: AtomicUsize,
     has_begun: AtomicBool,
-    /// The time spent on decoding. The lock makes the reads of a scan decode one after the other.
-    decoding: tokio::sync::Mutex<Duration>,
+    /// The lock makes the reads of a scan decode one after the other.
+    decoding: tokio::sync::Mutex<Decoding>,
+}
+
+struct Decoding {
+    decoder: Decoder,
+    time: Duration,
+    error: Option<DecodeError>,
 }
 
 struct Reader {
@@ -113,7 +125,13 @@ impl Scan<'_> {
         };
         let mut readers: Vec<_> = ranges.into_iter().map(reader).collect();
         let began = clock::now();
-        let effort = Effort::default();
+        let decoder = self.visit.decoder(SCHEMA_WAIT_MAX);
+        let effort = Effort {
+            records: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+            has_begun: AtomicBool::new(false),
+            decoding: Decoding { decoder, time: Duration::ZERO, error: None }.into(),
+        };
         let mut rows = Vec::new();
         while rows.len() < ROWS_MAX {
             let may_read = effort.records.load(Ordering::Relaxed) < SCAN_RECORDS_MAX
@@ -142,7 +160,12 @@ impl Scan<'_> {
                 reader.found.front().map(|record| record.offset + i64::from(self.is_backward));
             Some((reader.at.partition, found.or((!reader.unread.is_empty()).then_some(edge))?))
         });
-        Ok(Scanned { rest: rest.collect(), rows, record_count: effort.records.into_inner() })
+        Ok(Scanned {
+            rest: rest.collect(),
+            rows,
+            record_count: effort.records.into_inner(),
+            decode_error: effort.decoding.into_inner().error,
+        })
     }
 
     /// Reads the next window of one partition. If the scan reaches a limit meanwhile, the window
@@ -162,27 +185,41 @@ impl Scan<'_> {
         while offset < window.end {
             let mut page =
                 self.visit.client.read_records(&reader.at, offset, bytes_max as i32).await?;
-            // All users share this thread, and a small fetch can expand to many megabytes.
             let mut decoding = effort.decoding.lock().await;
-            tokio::task::yield_now().await;
-            let is_spent = effort.bytes.load(Ordering::Relaxed) >= SCAN_BYTES_MAX
-                || *decoding >= SCAN_TIME_MAX;
-            if is_spent && !is_first {
-                reader.unread = start..end;
-                reader.found.clear();
-                return Ok(());
-            }
-            let began = clock::now();
             let mut expanded_bytes = 0;
-            while let Some(record) = page.next_record()?.filter(|record| record.offset < window.end)
-            {
+            // All users share this thread. A small fetch can expand to many megabytes, and so can
+            // each small record with a schema.
+            tokio::task::yield_now().await;
+            let mut yielded_at = decoding.time;
+            loop {
+                let is_spent = effort.bytes.load(Ordering::Relaxed) >= SCAN_BYTES_MAX
+                    || decoding.time >= SCAN_TIME_MAX;
+                if is_spent && !is_first {
+                    reader.unread = start..end;
+                    reader.found.clear();
+                    return Ok(());
+                }
+                let began = clock::now();
+                let Some(record) = page.next_record()?.filter(|record| record.offset < window.end)
+                else {
+                    decoding.time += clock::since(began);
+                    break;
+                };
                 record_count += 1;
                 expanded_bytes += size_bytes(&record);
-                if self.matches(&record) {
-                    self.keep(reader, &record);
+                let decoded = decoding.decoder.decode(&record).await;
+                if decoding.error.is_none() {
+                    decoding.error = decoded.errors().next().cloned();
+                }
+                if self.matches(&decoded) {
+                    self.keep(reader, &decoded);
+                }
+                decoding.time += clock::since(began);
+                if decoding.time - yielded_at >= YIELD_INTERVAL {
+                    tokio::task::yield_now().await;
+                    yielded_at = decoding.time;
                 }
             }
-            *decoding += clock::since(began);
             let page_bytes = page.size_bytes().max(expanded_bytes);
             effort.bytes.fetch_add(page_bytes, Ordering::Relaxed);
             bytes += page_bytes;
@@ -199,11 +236,12 @@ impl Scan<'_> {
     }
 
     /// Keeps at most one page. The records beyond it become unread again.
-    fn keep(&self, reader: &mut Reader, record: &ConsumerRecord) {
+    fn keep(&self, reader: &mut Reader, decoded: &DecodedRecord<'_>) {
+        let record = decoded.record;
         let found = || Found {
             offset: record.offset,
             timestamp_ms: record.timestamp_ms,
-            row: (self.row)(record),
+            row: (self.row)(decoded),
         };
         let is_full = reader.found.len() == ROWS_MAX;
         match (self.is_backward, is_full) {
@@ -218,19 +256,27 @@ impl Scan<'_> {
         }
     }
 
-    fn matches(&self, record: &ConsumerRecord) -> bool {
-        let has = |bytes: Option<&bytes::Bytes>| {
-            bytes.is_some_and(|bytes| self.text.find(bytes).is_some())
+    fn matches(&self, decoded: &DecodedRecord<'_>) -> bool {
+        let record = decoded.record;
+        let has = |bytes: Option<&[u8]>| bytes.is_some_and(|bytes| self.text.find(bytes).is_some());
+        // The bytes have the quotes and line ends that JSON escapes.
+        let in_field = |bytes: Option<&[u8]>, outcome: &Outcome| {
+            has(bytes) || matches!(outcome, Ok(Some(decoded)) if has(Some(decoded.json.as_bytes())))
         };
+        let in_key = || in_field(record.key.as_deref(), &decoded.key);
+        let in_value = || in_field(record.value.as_deref(), &decoded.value);
         let in_headers = || {
-            record.headers.iter().any(|header| has(Some(&header.key)) || has(header.value.as_ref()))
+            record
+                .headers
+                .iter()
+                .any(|header| has(Some(&header.key)) || has(header.value.as_deref()))
         };
         match self.field {
             _ if self.text.needle().is_empty() => true,
-            "key" => has(record.key.as_ref()),
-            "value" => has(record.value.as_ref()),
+            "key" => in_key(),
+            "value" => in_value(),
             "headers" => in_headers(),
-            _ => has(record.key.as_ref()) || has(record.value.as_ref()) || in_headers(),
+            _ => in_key() || in_value() || in_headers(),
         }
     }
 }

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::sync::oneshot;
 use tower_service::Service;
+use varve_decode::Registry;
 use varve_runtime::ThreadKind;
 use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::spawn::Thread;
@@ -45,17 +46,19 @@ struct Console {
     thread: OnceLock<Option<Thread>>,
     routes: Router,
     sessions: Sessions,
+    registry: Option<Registry>,
     turns: FairSemaphore,
     /// Also covers the upload of a form.
     user_turns: FairSemaphore,
 }
 
 /// Handles the paths below `/ui`. Each request needs a [`ConsoleAccess`] as an extension.
-pub fn pages() -> Router {
+pub fn pages(registry: Option<Registry>) -> Router {
     let console = Console {
         thread: OnceLock::new(),
         routes: routes::router(),
         sessions: Sessions::default(),
+        registry,
         turns: FairSemaphore::new(PAGES_MAX),
         user_turns: FairSemaphore::with_owner_limit(usize::MAX, USER_PAGES_MAX),
     };
@@ -159,7 +162,8 @@ impl Console {
         let _turn = self.turns.acquire(&owner).await;
         let is_throttled = Arc::new(AtomicBool::new(false));
         let preparing = async {
-            parts.extensions.insert(Visit::open(user.clone(), Arc::clone(&is_throttled)).await?);
+            let visit = Visit::open(user.clone(), self.registry.clone(), Arc::clone(&is_throttled));
+            parts.extensions.insert(visit.await?);
             let Ok(response) =
                 self.routes.clone().call(Request::from_parts(parts, Body::from(body))).await;
             Ok(response)

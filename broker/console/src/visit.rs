@@ -8,6 +8,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 use varve_client::acl::{Operation, Resource};
 use varve_client::{Admin, Client, Dial, Dialing, GroupLag, Stream};
+use varve_decode::{Decoder, Registry};
 use varve_inspect::ask_each;
 use varve_inspect::impact::Preview;
 use varve_runtime::clock;
@@ -19,6 +20,8 @@ use crate::page::Page;
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The rates of topics are the means over this time.
 pub(crate) const RATE_WINDOW: Duration = Duration::from_secs(30);
+/// The schemas that one page downloads from the registry.
+const DOWNLOADS_MAX: usize = 64;
 
 #[derive(Clone)]
 pub(crate) struct Visit {
@@ -27,6 +30,7 @@ pub(crate) struct Visit {
     pub(crate) admin: Admin,
     /// In milliseconds since 1970.
     pub(crate) now_ms: i64,
+    registry: Option<Registry>,
 }
 
 /// The size of a topic without its followers, and its rates in bytes per second.
@@ -61,13 +65,22 @@ impl Totals {
 impl Visit {
     pub(crate) async fn open(
         user: ConsoleUser,
+        registry: Option<Registry>,
         is_throttled: Arc<AtomicBool>,
     ) -> Result<Self, Page> {
         let builder = Client::builder(user.bootstrap_address()).client_id("varve-console");
         let builder = builder.api_timeout(CALL_TIMEOUT).request_timeout(CALL_TIMEOUT);
         let tunnels = Tunnels { user: user.clone(), is_throttled };
         let client = builder.dial_with(tunnels).build().await.map_err(Page::unavailable)?;
-        Ok(Self { user, admin: client.admin(), client, now_ms: clock::wall().0 })
+        Ok(Self { user, admin: client.admin(), client, now_ms: clock::wall().0, registry })
+    }
+
+    /// Decodes with the schemas that the user may see. It waits at most `wait_max` for all of them.
+    pub(crate) fn decoder(&self, wait_max: Duration) -> Decoder {
+        let user = self.user.clone();
+        Decoder::new(self.registry.clone())
+            .for_topics(move |topic| user.allows(Operation::Read, Resource::topic(topic)))
+            .with_limits(DOWNLOADS_MAX, wait_max)
     }
 
     /// Whether a page offers a change.

@@ -8,6 +8,7 @@ mod commands;
 mod limits;
 mod logins;
 mod quotas;
+mod schemas;
 mod tenant;
 mod tokens;
 mod topic_ids;

@@ -340,6 +340,15 @@ static OF_SECURITY: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "schemas",
+        &[
+            "schema_registry.url",
+            "schema_registry.user",
+            "schema_registry.password_file",
+            "schema_registry.ca",
+        ],
+    ),
+    (
         "tokens",
         &[
             "security.oidc.issuer",

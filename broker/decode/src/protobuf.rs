@@ -1,0 +1,324 @@
+//! Decodes Protobuf. Fields have the names of the schema, and appear if the data has them. Bytes
+//! appear in base64, and timestamps as text. The content of an `Any` stays encoded.
+//!
+//! Imports are never opened. A file can use the types of the references before it, and the built-in ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost_reflect::prost::encoding::{WireType, decode_key, decode_varint};
+use prost_reflect::prost_types::{
+    DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FieldDescriptorProto,
+    FileDescriptorProto, MessageOptions, Timestamp,
+};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, FileDescriptor, Kind, MapKey, MessageDescriptor,
+    ReflectMessage, Value,
+};
+
+use crate::error::Invalid;
+use crate::json::Json;
+use crate::limits::{
+    Budget, RECORD_MEMORY_BYTES_MAX, check_separators, declaration_bytes, descend,
+};
+use crate::schema::Source;
+
+/// The memory of a schema's own copy of the types in `google/protobuf`.
+const POOL_BYTES: usize = 256 << 10;
+/// The memory of a decoded message without its fields, and of any other value without its bytes.
+const MESSAGE_BYTES: usize = 1_024;
+const VALUE_BYTES: usize = 64;
+/// The years 1 to 9999, which a `google.protobuf.Timestamp` may have.
+const TIMESTAMP_SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_300_800;
+
+/// Confluent's serializers register no references for these files: each with its package and its types.
+const BUILT_IN: [(&str, &str); 11] = [
+    (
+        "confluent/type/decimal.proto",
+        "message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
+    ),
+    ("google/type/date.proto", "message Date { int32 year = 1; int32 month = 2; int32 day = 3; }"),
+    (
+        "google/type/datetime.proto",
+        "message TimeZone { string id = 1; string version = 2; } \
+      message DateTime { int32 year = 1; int32 month = 2; int32 day = 3; int32 hours = 4; int32 minutes = 5; \
+      int32 seconds = 6; int32 nanos = 7; google.protobuf.Duration utc_offset = 8; TimeZone time_zone = 9; }",
+    ),
+    (
+        "google/type/dayofweek.proto",
+        "enum DayOfWeek { DAY_OF_WEEK_UNSPECIFIED = 0; MONDAY = 1; TUESDAY = 2; \
+      WEDNESDAY = 3; THURSDAY = 4; FRIDAY = 5; SATURDAY = 6; SUNDAY = 7; }",
+    ),
+    ("google/type/decimal.proto", "message Decimal { string value = 1; }"),
+    (
+        "google/type/fraction.proto",
+        "message Fraction { int64 numerator = 1; int64 denominator = 2; }",
+    ),
+    (
+        "google/type/interval.proto",
+        "message Interval { google.protobuf.Timestamp start_time = 1; \
+      google.protobuf.Timestamp end_time = 2; }",
+    ),
+    ("google/type/latlng.proto", "message LatLng { double latitude = 1; double longitude = 2; }"),
+    (
+        "google/type/money.proto",
+        "message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }",
+    ),
+    (
+        "google/type/postal_address.proto",
+        "message PostalAddress { int32 revision = 1; string region_code = 2; \
+      string language_code = 3; string postal_code = 4; string sorting_code = 5; string administrative_area = 6; \
+      string locality = 7; string sublocality = 8; repeated string address_lines = 9; \
+      repeated string recipients = 10; string organization = 11; }",
+    ),
+    (
+        "google/type/timeofday.proto",
+        "message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3; \
+      int32 nanos = 4; }",
+    ),
+];
+
+#[derive(Debug)]
+pub(crate) struct ProtobufSchema(FileDescriptor);
+
+impl ProtobufSchema {
+    pub(crate) fn parse(
+        text: &str,
+        references: &[Source],
+        budget: &mut Budget,
+    ) -> Result<Self, Invalid> {
+        // No import can have this name.
+        const NAME: &str = "/schema";
+        budget.charge(POOL_BYTES)?;
+        let mut pool = DescriptorPool::global();
+        for reference in references {
+            add_file(&mut pool, &reference.name, &reference.text, budget)?;
+        }
+        add_file(&mut pool, NAME, text, budget)?;
+        Ok(Self(pool.get_file_by_name(NAME).expect("it was added")))
+    }
+
+    pub(crate) fn decode(&self, mut payload: &[u8]) -> Result<String, Invalid> {
+        let descriptor = self.read_message_type(&mut payload)?;
+        measure(&mut &*payload, Some(&descriptor), 0, &mut Budget::new(RECORD_MEMORY_BYTES_MAX))?;
+        let message = DynamicMessage::decode(descriptor, payload).map_err(Invalid::malformed)?;
+        let mut json = Json::default();
+        write_message(&mut json, &message)?;
+        Ok(json.finish())
+    }
+
+    /// The data starts with a count, and with that many indexes: of a message in the file, then of a
+    /// message in that one. An empty list stands for the first message.
+    fn read_message_type(&self, payload: &mut &[u8]) -> Result<MessageDescriptor, Invalid> {
+        let unknown = || Invalid::malformed("it names a message that the schema does not have");
+        let mut read = || match decode_varint(payload).map_err(Invalid::malformed)? {
+            // In zigzag encoding, odd numbers are negative.
+            zigzag if zigzag % 2 == 0 => usize::try_from(zigzag / 2).map_err(|_| unknown()),
+            _ => Err(unknown()),
+        };
+        let count = read()?;
+        let first = if count == 0 { 0 } else { read()? };
+        let mut message = self.0.messages().nth(first).ok_or_else(unknown)?;
+        for _ in 1..count {
+            // The text of a schema does not have the messages that the parser generates for maps.
+            let nested =
+                message.child_messages().filter(|child| !child.is_map_entry()).nth(read()?);
+            message = nested.ok_or_else(unknown)?;
+        }
+        Ok(message)
+    }
+}
+
+/// Adds only the names, numbers and types of a file. The library recurses without a limit in options
+/// and public imports, and copies default values for each message that it decodes.
+fn add_file(
+    pool: &mut DescriptorPool,
+    name: &str,
+    text: &str,
+    budget: &mut Budget,
+) -> Result<(), Invalid> {
+    if pool.get_file_by_name(name).is_some() {
+        return Ok(());
+    }
+    check_separators(text)?;
+    let parsed = protox_parse::parse(name, text).map_err(Invalid::malformed)?;
+    for (path, types) in BUILT_IN {
+        if path != name && parsed.dependency.iter().any(|import| import == path) {
+            let package = path.rsplit_once('/').map_or("", |(folder, _)| folder).replace('/', ".");
+            add_file(
+                pool,
+                path,
+                &format!("syntax = 'proto3'; package {package}; {types}"),
+                budget,
+            )?;
+        }
+    }
+    let dependency: Vec<_> = pool.files().map(|file| file.name().to_owned()).collect();
+    budget.charge(dependency.iter().map(|name| VALUE_BYTES + 2 * name.len()).sum())?;
+    let scope_bytes = parsed.package().len();
+    // The library declares each prefix of the package.
+    budget.charge(
+        parsed.package().split('.').count().saturating_mul(declaration_bytes(scope_bytes)),
+    )?;
+    let file = FileDescriptorProto {
+        name: Some(name.to_owned()),
+        package: parsed.package,
+        dependency,
+        message_type: reduce_messages(parsed.message_type, scope_bytes, budget)?,
+        enum_type: reduce_enums(parsed.enum_type, scope_bytes, budget)?,
+        ..FileDescriptorProto::default()
+    };
+    pool.add_file_descriptor_proto(file).map_err(Invalid::malformed)
+}
+
+/// The parser has limited the depth of `messages`.
+fn reduce_messages(
+    messages: Vec<DescriptorProto>,
+    scope_bytes: usize,
+    budget: &mut Budget,
+) -> Result<Vec<DescriptorProto>, Invalid> {
+    let mut reduced = Vec::new();
+    for message in messages {
+        let scope_bytes = scope_bytes + 1 + message.name().len();
+        budget.charge(declaration_bytes(scope_bytes))?;
+        let mut fields = Vec::new();
+        for field in message.field {
+            let name_bytes = scope_bytes + field.name().len() + field.type_name().len();
+            budget.charge(declaration_bytes(name_bytes))?;
+            let FieldDescriptorProto { name, number, label, r#type, type_name, .. } = field;
+            // Distinct fields can have the same default name in JSON, which the library rejects.
+            let json_name = name.clone();
+            let rest = FieldDescriptorProto::default();
+            fields.push(FieldDescriptorProto {
+                name,
+                number,
+                label,
+                r#type,
+                type_name,
+                json_name,
+                ..rest
+            });
+        }
+        let map_entry = message.options.and_then(|options| options.map_entry);
+        reduced.push(DescriptorProto {
+            name: message.name,
+            field: fields,
+            nested_type: reduce_messages(message.nested_type, scope_bytes, budget)?,
+            enum_type: reduce_enums(message.enum_type, scope_bytes, budget)?,
+            options: map_entry.map(|_| MessageOptions { map_entry, ..MessageOptions::default() }),
+            ..DescriptorProto::default()
+        });
+    }
+    Ok(reduced)
+}
+
+fn reduce_enums(
+    enums: Vec<EnumDescriptorProto>,
+    scope_bytes: usize,
+    budget: &mut Budget,
+) -> Result<Vec<EnumDescriptorProto>, Invalid> {
+    let mut reduced = Vec::new();
+    for declared in enums {
+        budget.charge(declaration_bytes(scope_bytes + declared.name().len()))?;
+        let mut numbers = BTreeSet::new();
+        let mut values = Vec::new();
+        // Aliases would need an option.
+        for value in declared.value.into_iter().filter(|value| numbers.insert(value.number)) {
+            budget.charge(declaration_bytes(scope_bytes + value.name().len()))?;
+            values.push(EnumValueDescriptorProto { options: None, ..value });
+        }
+        reduced.push(EnumDescriptorProto {
+            name: declared.name,
+            value: values,
+            ..EnumDescriptorProto::default()
+        });
+    }
+    Ok(reduced)
+}
+
+/// Checks the depth and the memory of a message before the library decodes it. Four bytes of data can
+/// take a kilobyte. It stops at the end of the input or of a group. An unknown group has no descriptor.
+fn measure(
+    input: &mut &[u8],
+    descriptor: Option<&MessageDescriptor>,
+    depth: usize,
+    budget: &mut Budget,
+) -> Result<(), Invalid> {
+    let depth = descend(depth)?;
+    budget.charge(MESSAGE_BYTES)?;
+    while !input.is_empty() {
+        let (number, wire_type) = decode_key(input).map_err(Invalid::malformed)?;
+        let kind =
+            descriptor.and_then(|message| message.get_field(number)).map(|field| field.kind());
+        let nested = kind.as_ref().and_then(Kind::as_message);
+        budget.charge(2 * VALUE_BYTES)?;
+        let length = match wire_type {
+            WireType::EndGroup if depth > 1 => break,
+            WireType::EndGroup => return Err(Invalid::malformed("a group ends without a start")),
+            WireType::StartGroup => measure(input, nested, depth, budget).map(|()| 0)?,
+            WireType::Varint => decode_varint(input).map(|_| 0).map_err(Invalid::malformed)?,
+            WireType::ThirtyTwoBit => 4,
+            WireType::SixtyFourBit => 8,
+            WireType::LengthDelimited => decode_varint(input).map_err(Invalid::malformed)?,
+        };
+        let content = usize::try_from(length).ok().and_then(|length| input.split_off(..length));
+        let mut content = content.ok_or_else(|| Invalid::malformed("it ends within a field"))?;
+        match &kind {
+            _ if wire_type != WireType::LengthDelimited => {}
+            Some(Kind::Message(nested)) => measure(&mut content, Some(nested), depth, budget)?,
+            None | Some(Kind::String | Kind::Bytes) => budget.charge(content.len())?,
+            // Each byte of a packed field can be a value.
+            Some(_) => budget.charge(content.len().saturating_mul(VALUE_BYTES))?,
+        }
+    }
+    Ok(())
+}
+
+fn write_message(json: &mut Json, message: &DynamicMessage) -> Result<(), Invalid> {
+    if message.descriptor().full_name() == "google.protobuf.Timestamp"
+        && let Ok(time) = message.transcode_to::<Timestamp>()
+        && TIMESTAMP_SECONDS.contains(&time.seconds)
+    {
+        return json.scalar(&time.to_string());
+    }
+    let fields = message.fields().map(|(field, value)| (field.name().to_owned(), (field, value)));
+    json.object(fields, |json, (field, value)| write(json, value, &field.kind()))
+}
+
+fn write(json: &mut Json, value: &Value, kind: &Kind) -> Result<(), Invalid> {
+    match value {
+        Value::Bool(value) => json.scalar(value),
+        Value::I32(value) => json.scalar(value),
+        Value::I64(value) => json.scalar(value),
+        Value::U32(value) => json.scalar(value),
+        Value::U64(value) => json.scalar(value),
+        Value::F32(value) => json.float(*value),
+        Value::F64(value) => json.float(*value),
+        Value::String(text) => json.scalar(text),
+        Value::Bytes(bytes) => json.bytes(bytes),
+        Value::EnumNumber(number) => match kind.as_enum().and_then(|all| all.get_value(*number)) {
+            Some(value) => json.scalar(value.name()),
+            None => json.scalar(number),
+        },
+        Value::Message(message) => write_message(json, message),
+        Value::List(items) => json.array(items, |json, item| write(json, item, kind)),
+        Value::Map(entries) => {
+            let entry = kind.as_message().expect("a map is a list of messages");
+            let kind = entry.map_entry_value_field().kind();
+            let entries = BTreeMap::from_iter(entries).into_iter();
+            json.object(entries.map(|(key, value)| (key_text(key), value)), |json, value| {
+                write(json, value, &kind)
+            })
+        }
+    }
+}
+
+fn key_text(key: &MapKey) -> String {
+    match key {
+        MapKey::Bool(key) => key.to_string(),
+        MapKey::I32(key) => key.to_string(),
+        MapKey::I64(key) => key.to_string(),
+        MapKey::U32(key) => key.to_string(),
+        MapKey::U64(key) => key.to_string(),
+        MapKey::String(key) => key.clone(),
+    }
+}
