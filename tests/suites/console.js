@@ -177,6 +177,18 @@ const tests = {
     await see("Why");
     await eventually("/group/why?name=billing", "the group has no members");
   },
+  async "a heading sorts a table, and reverses it"() {
+    await eventually("/groups", "136");
+    await follow("link", "Lag");
+    const lags = async () => (await column(5)).map(Number);
+    assert.deepEqual([(await lags()).slice(0, 2), (await column(1))[2]], [[136, 136], "shipping"]);
+    await follow("link", "Lag");
+    assert.deepEqual([(await column(1))[0], await page.locator("[aria-sort=ascending]").innerText()], ["shipping", "Lag"]);
+    await open("/group?name=billing");
+    await follow("link", "Partition");
+    await follow("link", "Partition");
+    assert.deepEqual((await column(1)).slice(0, 3), ["orders/2", "orders/1", "orders/0"]);
+  },
   async "a reset shows the old and the new offsets first"() {
     await open("/group?name=billing");
     await follow("link", "Reset offsets");

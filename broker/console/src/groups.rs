@@ -13,11 +13,10 @@ use varve_inspect::{Facts, why_group};
 
 use crate::chart::{Chart, Points};
 use crate::content::visible;
+use crate::listing::Listing;
 use crate::page::{Page, Section};
 use crate::visit::{RATE_WINDOW, Visit};
-use crate::widgets::{
-    Listing, badge, empty, findings, group_link, or_dash, stat, table, topic_link, url,
-};
+use crate::widgets::{badge, empty, findings, group_link, or_dash, stat, table, topic_link, url};
 
 const TOPICS_SHOWN: usize = 3;
 const MEMBERS_SHOWN: usize = 100;
@@ -42,6 +41,11 @@ fn loss(time_ms: Option<i64>) -> String {
     or_dash(time_ms.filter(|ms| *ms >= 0).map(span))
 }
 
+/// Sorts records that are not at risk after all others.
+fn loss_key(time_ms: Option<i64>) -> i64 {
+    time_ms.filter(|ms| *ms >= 0).unwrap_or(i64::MAX)
+}
+
 pub(crate) async fn list(
     Extension(visit): Extension<Visit>,
     Query(listing): Query<Listing>,
@@ -50,30 +54,35 @@ pub(crate) async fn list(
     let notices = totals.notices();
     let mut groups = totals.groups;
     groups.retain(|group| listing.accepts(&group.group));
-    let rows = html! {
-        @for group in listing.rows(&groups) {
-            tr {
-                td.name { (group_link(&group.group)) }
-                td { (badge(&group.state)) }
-                td { (group.group_type) }
-                td.number { (group.members) }
-                td.number { (lower_bound(group)) (count(group.records())) }
-                td.number { (or_dash(group.age_ms().map(span))) }
-                td.number { (loss(group.time_to_loss_ms())) }
-                td {
-                    @for (index, topic) in group.topics.iter().take(TOPICS_SHOWN).enumerate() { @if index > 0 { ", " } (topic_link(&topic.topic)) }
-                    @if group.topics.len() > TOPICS_SHOWN { span.muted { " and " (group.topics.len() - TOPICS_SHOWN) " more" } }
-                }
-            }
+    let table = listing
+        .table(&groups, &[])
+        .sorted("Name", |group| &group.group)
+        .sorted("State", |group| &group.state)
+        .sorted("Type", |group| &group.group_type)
+        .sorted("#Members", |group| group.members)
+        .sorted("#Lag", GroupLag::records)
+        .sorted("#Lag in time", GroupLag::age_ms)
+        .sorted("#Time to loss", |group| loss_key(group.time_to_loss_ms()))
+        .unsorted("Topics");
+    let table = table.show(|group| html! {
+        td.name { (group_link(&group.group)) }
+        td { (badge(&group.state)) }
+        td { (group.group_type) }
+        td.number { (group.members) }
+        td.number { (lower_bound(group)) (count(group.records())) }
+        td.number { (or_dash(group.age_ms().map(span))) }
+        td.number { (loss(group.time_to_loss_ms())) }
+        td {
+            @for (index, topic) in group.topics.iter().take(TOPICS_SHOWN).enumerate() { @if index > 0 { ", " } (topic_link(&topic.topic)) }
+            @if group.topics.len() > TOPICS_SHOWN { span.muted { " and " (group.topics.len() - TOPICS_SHOWN) " more" } }
         }
-    };
+    });
     let body = html! {
         div.heading { h1 { "Groups" } (listing.search_box("Filter by name")) }
         (notices)
         section.card {
             @if !groups.is_empty() {
-                (table(&["Name", "State", "Type", "#Members", "#Lag", "#Lag in time", "#Time to loss", "Topics"], rows))
-                (listing.pager(groups.len(), &[]))
+                (table)
             } @else if !totals.silent.is_empty() {
                 (empty("The groups are unknown", html! { "The " a href="/ui" { "overview" } " shows what is wrong with the brokers." }))
             } @else if listing.filter.is_empty() {
@@ -143,27 +152,32 @@ fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Ma
     });
     let owners: BTreeMap<_, _> = assigned.collect();
     let all: Vec<_> = lag.partitions().collect();
-    let rows = html! {
-        @for (topic, partition) in listing.rows(&all) {
-            tr {
-                td { a href={ "/ui/topics/" (topic) "?from=offset&partition=" (partition.partition) "&at=" (partition.committed.max(0)) } { (topic) "/" (partition.partition) } }
-                td.number { (known(partition.committed, count)) }
-                td.number { (known(partition.unread.high_watermark, count)) }
-                td.number { (known(partition.unread.records, count)) }
-                td.number { (known(partition.unread.age_ms, span)) }
-                td.number { (loss(Some(partition.unread.time_to_loss_ms))) }
-                td { (or_dash(owners.get(&(*topic, partition.partition)).map(|member| visible(&member.client_id, 80)))) }
-            }
-        }
-    };
+    let client = |topic, number| owners.get(&(topic, number)).map(|member| &member.client_id);
+    let kept = [("name", &*lag.group)];
+    let position = if lag.is_share() { "#First unfinished" } else { "#Committed" };
+    let table = listing
+        .table(&all, &kept)
+        .sorted("Partition", |(topic, partition)| (topic, partition.partition))
+        .sorted(position, |(_, partition)| partition.committed)
+        .sorted("#End", |(_, partition)| partition.unread.high_watermark)
+        .sorted("#Lag", |(_, partition)| partition.unread.records)
+        .sorted("#Lag in time", |(_, partition)| partition.unread.age_ms)
+        .sorted("#Time to loss", |(_, partition)| loss_key(Some(partition.unread.time_to_loss_ms)))
+        .sorted("Client", |(topic, partition)| client(*topic, partition.partition));
+    let table = table.show(|(topic, partition)| html! {
+        td { a href={ "/ui/topics/" (topic) "?from=offset&partition=" (partition.partition) "&at=" (partition.committed.max(0)) } { (topic) "/" (partition.partition) } }
+        td.number { (known(partition.committed, count)) }
+        td.number { (known(partition.unread.high_watermark, count)) }
+        td.number { (known(partition.unread.records, count)) }
+        td.number { (known(partition.unread.age_ms, span)) }
+        td.number { (loss(Some(partition.unread.time_to_loss_ms))) }
+        td { (or_dash(client(*topic, partition.partition).map(|id| visible(id, 80)))) }
+    });
     html! {
         section.card {
             header { h2 { "Partitions" } span.muted { "Transaction markers and aborted records are no lag." } }
             @if all.is_empty() { (empty("No offsets", html! { "The group has not committed an offset in a topic that you may describe." })) }
-            @else {
-                (table(&["Partition", if lag.is_share() { "#First unfinished" } else { "#Committed" }, "#End", "#Lag", "#Lag in time", "#Time to loss", "Client"], rows))
-                (listing.pager(all.len(), &[("name", &lag.group)]))
-            }
+            @else { (table) }
         }
     }
 }

@@ -8,7 +8,7 @@
 //! server    checks the origin and the login, and runs pages on the console's thread
 //! routes    overview, topics, records, groups, security
 //! visit     the user and the client of one request
-//! page      the frame of all pages; widgets, chart and content are their parts
+//! page      the frame of all pages; widgets, listing, chart and content are their parts
 //! ```
 #![forbid(unsafe_code)]
 
@@ -17,6 +17,7 @@ mod content;
 mod groups;
 mod history;
 mod impact;
+mod listing;
 mod login;
 mod overview;
 mod page;

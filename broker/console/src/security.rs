@@ -14,9 +14,10 @@ use varve_inspect::ask_each;
 use varve_inspect::units::count;
 
 use crate::content::visible;
+use crate::listing::Listing;
 use crate::page::{Page, Section};
 use crate::visit::Visit;
-use crate::widgets::{Dialog, Listing, ago, confirm, empty, table};
+use crate::widgets::{Dialog, ago, confirm, empty, table};
 
 const PATH: &str = "/ui/security";
 const DENIALS_SHOWN: usize = 50;
@@ -153,24 +154,28 @@ fn role_card(members: &[RoleMember], listing: &Listing, may_change: bool) -> Mar
 
 fn acl_card(acls: &[Acl], listing: &Listing, may_change: bool) -> Markup {
     let action = "/ui/security/acl";
-    let rows = html! {
-        @for acl in listing.rows(acls) {
-            tr {
-                td.name { (acl.principal) }
-                td { span.badge.good[acl.permission == Permission::Allow].bad[acl.permission == Permission::Deny] { (acl.permission) } }
-                td { (acl.operation) }
-                td { (acl.resource_type) " " code { (visible(&acl.name, 250)) } @if acl.pattern_type == PatternType::Prefixed { " " span.badge.plain { "prefix" } } }
-                td { (acl.host) }
-                td.number { @if may_change { (removal("Delete", action, &acl.principal, html! {
-                    p { (acl) }
-                    (hidden(&[
-                        ("principal", &acl.principal), ("permission", acl.permission.name()), ("operation", acl.operation.name()),
-                        ("resource_type", acl.resource_type.name()), ("pattern_type", acl.pattern_type.name()), ("name", &acl.name), ("host", &acl.host),
-                    ]))
-                })) } }
-            }
-        }
-    };
+    let table = listing
+        .table(acls, &[])
+        .sorted("Principal", |acl| &acl.principal)
+        .sorted("Permission", |acl| acl.permission.name())
+        .sorted("Operation", |acl| acl.operation.name())
+        .sorted("Resource", |acl| (acl.resource_type.name(), &acl.name))
+        .sorted("Host", |acl| &acl.host)
+        .unsorted("");
+    let table = table.show(|acl| html! {
+        td.name { (acl.principal) }
+        td { span.badge.good[acl.permission == Permission::Allow].bad[acl.permission == Permission::Deny] { (acl.permission) } }
+        td { (acl.operation) }
+        td { (acl.resource_type) " " code { (visible(&acl.name, 250)) } @if acl.pattern_type == PatternType::Prefixed { " " span.badge.plain { "prefix" } } }
+        td { (acl.host) }
+        td.number { @if may_change { (removal("Delete", action, &acl.principal, html! {
+            p { (acl) }
+            (hidden(&[
+                ("principal", &acl.principal), ("permission", acl.permission.name()), ("operation", acl.operation.name()),
+                ("resource_type", acl.resource_type.name()), ("pattern_type", acl.pattern_type.name()), ("name", &acl.name), ("host", &acl.host),
+            ]))
+        })) } }
+    });
     let dialog = Dialog {
         button: "Create ACL",
         title: "Create an ACL",
@@ -193,7 +198,7 @@ fn acl_card(acls: &[Acl], listing: &Listing, may_change: bool) -> Markup {
         section.card aria-label="ACLs" {
             header { h2 { "ACLs" } @if may_change { (dialog.with(fields)) } }
             @if acls.is_empty() { (empty("No ACLs", html! { "Without one, only administrators may do anything. " code { "varve security grant" } " creates all that a client needs." })) }
-            @else { (table(&["Principal", "Permission", "Operation", "Resource", "Host", "#"], rows)) (listing.pager(acls.len(), &[])) }
+            @else { (table) }
         }
     }
 }

@@ -15,11 +15,12 @@ use varve_client::{
 use varve_inspect::impact::is_retention_setting;
 use varve_inspect::units::{count, setting, setting_value, size};
 
+use crate::listing::Listing;
 use crate::page::{Page, Section};
 use crate::scan::readable_ranges;
 use crate::topics::reader_links;
 use crate::visit::Visit;
-use crate::widgets::{Dialog, Listing, confirm, or_dash, rate, stat, table};
+use crate::widgets::{Dialog, confirm, or_dash, rate, stat, table};
 
 /// DeleteRecords takes this offset for the high watermark.
 const HIGH_WATERMARK: i64 = -1;

@@ -7,14 +7,13 @@ use axum::response::Redirect;
 use axum::{Extension, Form};
 use maud::{Markup, html};
 use serde::Deserialize;
-use varve_client::NewTopic;
+use varve_client::{NewTopic, TopicListing};
 use varve_inspect::units::{setting_value, size};
 
+use crate::listing::Listing;
 use crate::page::{Page, Section};
 use crate::visit::{Totals, Visit};
-use crate::widgets::{
-    Dialog, Listing, empty, group_link, number, or_dash, rate, table, topic_link,
-};
+use crate::widgets::{Dialog, empty, group_link, number, or_dash, rate, topic_link};
 
 const READERS_SHOWN: usize = 3;
 
@@ -36,20 +35,27 @@ pub(crate) async fn list(
             .iter()
             .for_each(|topic| readers.entry(&topic.topic).or_default().push(&group.group));
     }
-    let rows = html! {
-        @for topic in listing.rows(&topics) {
-            @let usage = totals.usage.as_ref().map(|all| all.get(&topic.name).copied().unwrap_or_default());
-            tr {
-                td.name { (topic_link(&topic.name)) @if topic.is_internal { " " span.badge.plain { "internal" } } }
-                td.number { (topic.partitions) }
-                td.number { (topic.replication_factor) }
-                td.number { (or_dash(usage.map(|usage| size(usage.bytes)))) }
-                td.number { (or_dash(usage.map(|usage| rate(usage.rate_in)))) }
-                td.number { (or_dash(usage.map(|usage| rate(usage.rate_out)))) }
-                td { (reader_links(&totals, readers.get(&*topic.name).map_or(&[], Vec::as_slice))) }
-            }
-        }
+    let usage = |topic: &TopicListing| {
+        totals.usage.as_ref().map(|all| all.get(&topic.name).copied().unwrap_or_default())
     };
+    let table = listing
+        .table(&topics, &[])
+        .sorted("Name", |topic| &topic.name)
+        .sorted("#Partitions", |topic| topic.partitions)
+        .sorted("#Replicas", |topic| topic.replication_factor)
+        .sorted("#Size", |topic| usage(topic).map(|usage| usage.bytes))
+        .sorted("#In", |topic| usage(topic).map(|usage| usage.rate_in))
+        .sorted("#Out", |topic| usage(topic).map(|usage| usage.rate_out))
+        .unsorted("Read by");
+    let table = table.show(|topic| html! {
+        td.name { (topic_link(&topic.name)) @if topic.is_internal { " " span.badge.plain { "internal" } } }
+        td.number { (topic.partitions) }
+        td.number { (topic.replication_factor) }
+        td.number { (or_dash(usage(topic).map(|usage| size(usage.bytes)))) }
+        td.number { (or_dash(usage(topic).map(|usage| rate(usage.rate_in)))) }
+        td.number { (or_dash(usage(topic).map(|usage| rate(usage.rate_out)))) }
+        td { (reader_links(&totals, readers.get(&*topic.name).map_or(&[], Vec::as_slice))) }
+    });
     let body = html! {
         div.heading {
             h1 { "Topics" }
@@ -59,8 +65,7 @@ pub(crate) async fn list(
         (totals.notices())
         section.card {
             @if !topics.is_empty() {
-                (table(&["Name", "#Partitions", "#Replicas", "#Size", "#In", "#Out", "Read by"], rows))
-                (listing.pager(topics.len(), &[]))
+                (table)
             } @else if listing.filter.is_empty() {
                 (empty("No topics", html! { "There is no topic that you may describe. Create one here, or with " code { "varve topic create orders" } "." }))
             } @else {

@@ -3,61 +3,12 @@
 use std::fmt::Display;
 
 use maud::{Markup, html};
-use serde::Deserialize;
 use varve_inspect::Finding;
 use varve_inspect::timestamp::readable;
-use varve_inspect::units::{count, size, span};
+use varve_inspect::units::{size, span};
 
 use crate::content::visible;
 use crate::page::Page;
-
-/// The rows of one page of a table.
-const ROWS_MAX: usize = 100;
-
-/// Which rows of a long table are shown.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Listing {
-    pub(crate) filter: String,
-    /// From 0.
-    page: usize,
-}
-
-impl Listing {
-    pub(crate) fn accepts(&self, name: &str) -> bool {
-        self.filter.is_empty() || name.to_lowercase().contains(&self.filter.to_lowercase())
-    }
-
-    pub(crate) fn rows<'a, T>(&self, all: &'a [T]) -> &'a [T] {
-        all.chunks(ROWS_MAX).nth(self.page_of(all.len())).unwrap_or_default()
-    }
-
-    fn page_of(&self, total: usize) -> usize {
-        self.page.min(total.saturating_sub(1) / ROWS_MAX)
-    }
-
-    pub(crate) fn search_box(&self, label: &str) -> Markup {
-        html! { form.search role="search" { input type="search" name="filter" value=(self.filter) placeholder=(label) aria-label=(label); } }
-    }
-
-    /// Links to the other pages. They keep the parameters in `kept`.
-    pub(crate) fn pager(&self, total: usize, kept: &[(&str, &str)]) -> Markup {
-        let page = self.page_of(total);
-        let link = |page: usize| {
-            url("", &[kept, &[("filter", &self.filter), ("page", &page.to_string())]].concat())
-        };
-        let end = total.min((page + 1) * ROWS_MAX);
-        html! {
-            @if total > ROWS_MAX {
-                nav.pager aria-label="Pages" {
-                    span.muted { (page * ROWS_MAX + 1) " to " (end) " of " (count(total as u64)) }
-                    @if page > 0 { a.button href=(link(page - 1)) { "Previous" } }
-                    @if end < total { a.button href=(link(page + 1)) { "Next" } }
-                }
-            }
-        }
-    }
-}
 
 /// A path with the parameters that have a value.
 pub(crate) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
@@ -79,10 +30,15 @@ pub(crate) fn group_link(group: &str) -> Markup {
 
 /// A table with these headings. Those that start with `#` are over numbers.
 pub(crate) fn table(headings: &[&str], rows: Markup) -> Markup {
+    let cells = html! { @for heading in headings { th.number[heading.starts_with('#')] scope="col" { (heading.trim_start_matches('#')) } } };
+    table_with_cells(cells, rows)
+}
+
+pub(crate) fn table_with_cells(headings: Markup, rows: Markup) -> Markup {
     html! {
         div.scroll tabindex="0" {
             table {
-                thead { tr { @for heading in headings { th.number[heading.starts_with('#')] scope="col" { (heading.trim_start_matches('#')) } } } }
+                thead { tr { (headings) } }
                 tbody { (rows) }
             }
         }

@@ -79,6 +79,19 @@ fn a_destructive_form_names_the_cluster_and_what_would_go() {
 }
 
 #[test]
+fn the_order_of_a_table_covers_all_its_pages() {
+    let broker = BrokerProcess::temporary(&[]);
+    let mut connection = broker.connect();
+    for number in 0..=100 {
+        connection.create_topic(&format!("t{number:03}"), 1 + number / 100, &[]).unwrap();
+    }
+    let (_, page) = get(broker.http(), "/ui/topics?sort=-Partitions");
+    assert!(page.find(">t100<").unwrap() < page.find(">t000<").unwrap(), "{page}");
+    assert!(page.contains("?sort=-Partitions&amp;page=1") && !page.contains(">t099<"), "{page}");
+    assert!(get(broker.http(), "/ui/topics?sort=-Partitions&page=1").1.contains(">t099<"));
+}
+
+#[test]
 fn a_read_only_console_changes_nothing() {
     let broker = with_record(BrokerProcess::temporary(&[("http.console", "\"read-only\"")]));
     for (path, form) in CHANGES.into_iter().chain(SECURITY_CHANGES) {
