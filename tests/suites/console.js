@@ -133,6 +133,21 @@ const tests = {
     await open("/topics/orders?search=4711");
     assert.deepEqual(await column(4), ["ann", "ann"]);
   },
+  async "the records of a page, and the bytes of a value, are downloaded"() {
+    const download = async (link) => {
+      const [file] = await Promise.all([page.waitForEvent("download"), link.click()]);
+      return [file.suggestedFilename(), fs.readFileSync(await file.path(), "utf8")];
+    };
+    await open("/topics/orders");
+    const [name, text] = await download(page.getByRole("link", { name: "Download" }));
+    const lines = text.trimEnd().split("\n");
+    assert.deepEqual([name, lines.map((line) => JSON.parse(line).value)], ["orders.jsonl", await column(5)]);
+    const printed = varve("consume orders --decode -o :end").split("\n");
+    assert.deepEqual(lines.filter((line) => !printed.includes(line)), []);
+    await page.locator("tbody a").first().click();
+    const [, bytes] = await download(page.getByRole("region", { name: "Value" }).getByRole("link"));
+    assert.equal(bytes, '{"total":12345678901234567890}');
+  },
   async "new records appear live"() {
     await open("/topics/orders");
     await browse("live");

@@ -67,8 +67,8 @@ pub(crate) fn explain(error: &DecodeError) -> Markup {
     }
 }
 
-/// A card with all views that fit, and the best one selected.
-pub(crate) fn viewer(title: &str, bytes: Option<&Bytes>, outcome: &Outcome) -> Markup {
+/// A card with all views that fit, and the best one selected. `url` returns the bytes.
+pub(crate) fn viewer(title: &str, bytes: Option<&Bytes>, outcome: &Outcome, url: &str) -> Markup {
     let Some(bytes) = bytes else {
         return html! { section.card { header { h2 { (title) } } pre.muted { "null" } } };
     };
@@ -99,6 +99,7 @@ pub(crate) fn viewer(title: &str, bytes: Option<&Bytes>, outcome: &Outcome) -> M
                         " " span.badge.accent { (decoded.format.name()) @if let Some(id) = decoded.schema_id { ", schema " (id) } }
                     }
                 }
+                a href=(url) { "Download the bytes" }
                 div.switch { @for (index, (name, _)) in views.iter().flatten().enumerate() {
                     label { input type="radio" name=(title) value=(name) checked[index == 0]; (name) }
                 } }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! server    checks the origin and the login, and runs pages on the console's thread
-//! routes    overview, topics, records, groups, security
+//! routes    overview, topics, records, download, groups, security
 //! visit     the user and the client of one request
 //! page      the frame of all pages; widgets, listing, chart and content are their parts
 //! ```
@@ -14,6 +14,7 @@
 
 mod chart;
 mod content;
+mod download;
 mod groups;
 mod history;
 mod impact;

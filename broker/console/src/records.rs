@@ -19,6 +19,7 @@ use varve_inspect::timestamp;
 use varve_inspect::units::{count, plural, size};
 
 use crate::content::{decoded_preview, explain, preview, viewer};
+use crate::download::records_url;
 use crate::page::{Page, Section};
 use crate::scan::{PARTITIONS_MAX, Scan, Scanned, offsets, readable_ranges};
 use crate::topic::frame;
@@ -226,7 +227,7 @@ async fn records(
 ) -> Result<Markup, Page> {
     let (ranges, [omitted, unavailable]) = selection.ranges(visit, topic).await?;
     let live_url = (selection.from == "live").then(|| selection.live_url(&topic.name, &ranges));
-    let Scanned { rows, record_count, rest, decode_error } =
+    let Scanned { rows, places, record_count, rest, decode_error } =
         selection.scan(visit, &topic.name, ranges).await?;
     let is_search = !selection.search.is_empty();
     Ok(html! {
@@ -251,9 +252,10 @@ async fn records(
         } @else {
             (empty("No records here", html! { "Records of aborted and open transactions are not shown. Try " code { "echo hello | varve produce " (topic.name) } "." }))
         }
-        @if live_url.is_none() && (is_search || !rest.is_empty()) {
+        @if live_url.is_none() && (is_search || !rest.is_empty() || !rows.is_empty()) {
             nav.pager aria-label="Pages" {
                 @if is_search { span.muted { "Searched " (plural(record_count, "record")) @if rest.is_empty() { ", to the end" } } }
+                @if !rows.is_empty() { a.button href=(records_url(&topic.name, places.into_iter())) { "Download" } }
                 @if !rest.is_empty() {
                     a.button href=(selection.url("", rest)) { @if is_search { "Search further" } @else if selection.is_backward() { "Older" } @else { "Newer" } }
                 }
@@ -278,12 +280,21 @@ pub(crate) async fn live(
 
 type Place = Path<(String, i32, i64)>;
 
-async fn find(
+pub(crate) async fn find(
     visit: &Visit,
     Path((topic, partition, offset)): Place,
 ) -> Result<ConsumerRecord, Page> {
     // A fetch names the topic by its ID, so it cannot tell a denial from a missing topic.
     visit.admin.describe_topic(&topic).await?;
+    read_record(visit, &topic, partition, offset).await
+}
+
+pub(crate) async fn read_record(
+    visit: &Visit,
+    topic: &str,
+    partition: i32,
+    offset: i64,
+) -> Result<ConsumerRecord, Page> {
     let mut page =
         visit.client.read_records(&TopicPartition::new(topic, partition), offset, 1).await?;
     let detail = "This offset has no record that can be read. Compaction may have removed it, or its transaction is not committed.";
@@ -308,6 +319,7 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>, place: Place) -> Re
     let body = html! {
         div.heading {
             h1 { a.muted href="/ui/topics" { "Topics" } span.muted { " / " } a.muted href={ "/ui/topics/" (topic) } { (topic) } span.muted { " / " } "Record" }
+            a.button href=(records_url(topic, [(record.partition, record.offset)].into_iter())) { "Download" }
             @if visit.may(Operation::Write, Resource::topic(topic)) {
                 (dialog.with(html! { p { "A copy with the same key, value and headers goes to the same partition. Every consumer of the topic receives it." } }))
             }
@@ -318,8 +330,8 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>, place: Place) -> Re
             (stat("Size", size([&record.key, &record.value].iter().map(|field| field.as_ref().map_or(0, |bytes| bytes.len() as u64)).sum())))
             div.stat.wide { dt { "Time (UTC)" } dd { (time_of(&record)) } }
         }
-        (viewer("Value", record.value.as_ref(), &decoded.value))
-        (viewer("Key", record.key.as_ref(), &decoded.key))
+        (viewer("Value", record.value.as_ref(), &decoded.value, &format!("{path}/value")))
+        (viewer("Key", record.key.as_ref(), &decoded.key, &format!("{path}/key")))
         @if !record.headers.is_empty() {
             section.card { header { h2 { "Headers " span.muted { (record.headers.len()) @if record.headers.len() == RecordPage::HEADERS_MAX { " or more" } } } } (table(&["Key", "Value"], headers)) }
         }

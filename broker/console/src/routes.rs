@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 
 use crate::page::Page;
-use crate::{groups, history, impact, overview, records, reset, security, topic, topics};
+use crate::{download, groups, history, impact, overview, records, reset, security, topic, topics};
 
 /// The same as the default limit of axum's extractors.
 pub(crate) const FORM_BYTES_MAX: usize = 2 << 20;
@@ -22,6 +22,8 @@ pub(crate) fn router() -> Router {
             "/ui/topics/{topic}/records/{partition}/{offset}",
             get(records::show).post(records::send_again),
         )
+        .route("/ui/topics/{topic}/records/{partition}/{offset}/{field}", get(download::field))
+        .route("/ui/topics/{topic}/download", get(download::records))
         .route("/ui/topics/{topic}/partitions", get(topic::partitions))
         .route("/ui/topics/{topic}/settings", get(topic::settings).post(topic::configure))
         .route("/ui/topics/{topic}/empty", post(topic::empty))

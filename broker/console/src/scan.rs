@@ -76,6 +76,8 @@ pub(crate) struct Scan<'a> {
 
 pub(crate) struct Scanned {
     pub(crate) rows: Vec<Markup>,
+    /// The partition and the offset of each row.
+    pub(crate) places: Vec<(i32, i64)>,
     pub(crate) record_count: usize,
     /// For each partition with more records: the offset that divides them from those of this page.
     pub(crate) rest: BTreeMap<i32, i64>,
@@ -133,6 +135,7 @@ impl Scan<'_> {
             decoding: Decoding { decoder, time: Duration::ZERO, error: None }.into(),
         };
         let mut rows = Vec::new();
+        let mut places = Vec::new();
         while rows.len() < ROWS_MAX {
             let may_read = effort.records.load(Ordering::Relaxed) < SCAN_RECORDS_MAX
                 && effort.bytes.load(Ordering::Relaxed) < SCAN_BYTES_MAX
@@ -151,7 +154,9 @@ impl Scan<'_> {
                 .iter_mut()
                 .filter(|reader| !reader.found.is_empty())
                 .min_by_key(|reader| order(&reader.found[0]));
-            let Some(found) = next.and_then(|reader| reader.found.pop_front()) else { break };
+            let Some(reader) = next else { break };
+            let found = reader.found.pop_front().expect("it is not empty");
+            places.push((reader.at.partition, found.offset));
             rows.push(found.row);
         }
         let rest = readers.iter().filter_map(|reader| {
@@ -163,6 +168,7 @@ impl Scan<'_> {
         Ok(Scanned {
             rest: rest.collect(),
             rows,
+            places,
             record_count: effort.records.into_inner(),
             decode_error: effort.decoding.into_inner().error,
         })

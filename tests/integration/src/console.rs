@@ -92,6 +92,19 @@ fn the_order_of_a_table_covers_all_its_pages() {
 }
 
 #[test]
+fn a_download_is_limited() {
+    let broker = with_record(BrokerProcess::temporary(&[]));
+    broker.connect().produce("t", 0, batch_of("x".repeat(1_000_000))).unwrap();
+    assert_eq!(get(broker.http(), "/ui/topics/t/records/0/0/value"), (200, "secret".to_owned()));
+    for (place, count, status) in
+        [("0:0", 50, 200), ("0:0", 51, 400), ("0:1", 13, 400), ("0", 1, 400)]
+    {
+        let path = format!("/ui/topics/t/download?records={}", vec![place; count].join(","));
+        assert_eq!(get(broker.http(), &path).0, status, "{count} times {place}");
+    }
+}
+
+#[test]
 fn a_read_only_console_changes_nothing() {
     let broker = with_record(BrokerProcess::temporary(&[("http.console", "\"read-only\"")]));
     for (path, form) in CHANGES.into_iter().chain(SECURITY_CHANGES) {
@@ -142,6 +155,8 @@ fn a_user_has_the_rights_of_its_acls() {
         ("/impact?action=/ui/topics/t/delete", 200),
         ("/topics/t/live", 403),
         ("/topics/t/records/0/0", 403),
+        ("/topics/t/records/0/0/value", 403),
+        ("/topics/t/download?records=0:0", 403),
         ("/security", 403),
         ("/group?name=g", 403),
     ];
