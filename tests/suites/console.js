@@ -287,7 +287,7 @@ const tests = {
     const light = await colour();
     await page.getByRole("button", { name: "Theme" }).press("Enter");
     await page.setViewportSize({ width: 360, height: 700 });
-    for (const path of ["", "/topics", "/topics/orders", "/topics/orders/settings", "/groups", "/group?name=billing", "/security"]) {
+    for (const path of ["", "/topics", "/topics/orders", "/topics/orders/settings", "/groups", "/group?name=billing", "/brokers", "/moves", "/security"]) {
       await open(path);
       assert.deepEqual([await page.evaluate("document.documentElement.scrollWidth"), (await colour()) === light], [360, false], path);
     }
@@ -333,7 +333,8 @@ async function screenshots() {
   await see("Recent events");
   const pages = { overview: "", topics: "/topics", records: "/topics/orders", record: "/topics/orders/records/0/3", partitions: "/topics/orders/partitions",
     settings: "/topics/orders/settings", groups: "/groups", group: "/group?name=billing", why: "/group/why?name=billing",
-    reset: "/group/reset?name=billing&topic=orders&to=end", security: "/security" };
+    reset: "/group/reset?name=billing&topic=orders&to=end", security: "/security",
+    brokers: "/brokers", moves: "/moves", backups: "/backups", quotas: "/quotas", transactions: "/transactions" };
   for (const [suffix, colorScheme, width] of [["", "light", 1360], ["-dark", "dark", 1360], ["-narrow", "light", 390]]) {
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize({ width, height: 860 });

@@ -6,13 +6,14 @@
 //!
 //! ```text
 //! server    checks the origin and the login, and runs pages on the console's thread
-//! routes    overview, topics, records, download, groups, security
+//! routes    overview, topics, records, download, groups, cluster, security
 //! visit     the user and the client of one request
 //! page      the frame of all pages; widgets, listing, chart and content are their parts
 //! ```
 #![forbid(unsafe_code)]
 
 mod chart;
+mod cluster;
 mod content;
 mod download;
 mod groups;

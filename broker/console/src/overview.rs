@@ -139,14 +139,9 @@ fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
     let leads = overview.partitions.iter().filter(|partition| partition.leader == Some(id)).count();
     let holds =
         overview.partitions.iter().filter(|partition| partition.replicas.contains(&id)).count();
-    let tone = match broker.status() {
-        BrokerStatus::Alive => "good",
-        BrokerStatus::Down | BrokerStatus::Ejected => "bad",
-        _ => "warn",
-    };
     html! {
         article.broker {
-            h3 { "Broker " (id) " " span class={ "badge " (tone) } { (broker.status().name()) } @if overview.controller == Some(id) { " " span.badge.plain { "controller" } } }
+            h3 { "Broker " (id) " " (status_badge(broker)) @if overview.controller == Some(id) { " " span.badge.plain { "controller" } } }
             p.muted { "leads " (count(leads as u64)) " of " (plural(holds, "replica")) }
             @if let Some(usage) = activity {
                 p.muted { "disk: " (size(usage.disk_free_bytes)) " of " (size(usage.disk_total_bytes)) " free" }
@@ -154,6 +149,15 @@ fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
             }
         }
     }
+}
+
+pub(crate) fn status_badge(broker: &BrokerOverview) -> Markup {
+    let tone = match broker.status() {
+        BrokerStatus::Alive => "good",
+        BrokerStatus::Down | BrokerStatus::Ejected => "bad",
+        _ => "warn",
+    };
+    html! { span class={ "badge " (tone) } { (broker.status().name()) } }
 }
 
 fn events(facts: &Facts) -> Markup {

@@ -5,7 +5,9 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 
 use crate::page::Page;
-use crate::{download, groups, history, impact, overview, records, reset, security, topic, topics};
+use crate::{
+    cluster, download, groups, history, impact, overview, records, reset, security, topic, topics,
+};
 
 /// The same as the default limit of axum's extractors.
 pub(crate) const FORM_BYTES_MAX: usize = 2 << 20;
@@ -33,6 +35,11 @@ pub(crate) fn router() -> Router {
         .route("/ui/group", get(groups::show))
         .route("/ui/group/why", get(groups::why))
         .route("/ui/group/reset", get(reset::preview).post(reset::apply))
+        .route("/ui/brokers", get(cluster::brokers))
+        .route("/ui/moves", get(cluster::moves))
+        .route("/ui/backups", get(cluster::backups))
+        .route("/ui/quotas", get(cluster::quotas))
+        .route("/ui/transactions", get(cluster::transactions))
         .route("/ui/history", get(history::show).post(history::undo))
         .route("/ui/security", get(security::show))
         .route("/ui/security/user", post(security::change_user))

@@ -157,6 +157,11 @@ fn a_user_has_the_rights_of_its_acls() {
         ("/topics/t/records/0/0", 403),
         ("/topics/t/records/0/0/value", 403),
         ("/topics/t/download?records=0:0", 403),
+        ("/brokers", 403),
+        ("/moves", 403),
+        ("/backups", 403),
+        ("/quotas", 403),
+        ("/transactions", 200),
         ("/security", 403),
         ("/group?name=g", 403),
     ];
