@@ -7,7 +7,7 @@ use axum::extract::Query;
 use maud::{Markup, html};
 use serde::Deserialize;
 use varve_client::acl::{Operation, Resource};
-use varve_client::{GroupDescription, GroupLag, LagSample};
+use varve_client::{ConfigResource, GroupDescription, GroupLag, LagSample};
 use varve_inspect::units::{count, plural, span};
 use varve_inspect::{Facts, why_group};
 
@@ -118,10 +118,12 @@ pub(crate) async fn show(
             .collect()
     };
     let shown = visible(&name, 120);
+    let letters = if lag.is_share() { dead_letter_topic(&visit, &name).await } else { None };
     let body = html! {
         div.heading {
             h1 { a.muted href="/ui/groups" { "Groups" } span.muted { " / " } (shown) " " (badge(&lag.state)) }
             a.button href=(url("/ui/group/why", &[("name", &name)])) { "Why is it behind?" }
+            @if let Some(topic) = &letters { a.button href={ "/ui/topics/" (topic) } { "Dead letters" } }
             @if visit.may(Operation::Read, Resource::group(&name)) { a.button href=(url("/ui/group/reset", &[("name", &name)])) { "Reset offsets" } }
         }
         dl.card.stats {
@@ -144,6 +146,19 @@ pub(crate) async fn show(
         (members(&group))
     };
     Ok(Page::new(shown, body).section(Section::Groups).refreshed())
+}
+
+/// `None` if the share group has none, or the user may not see its settings.
+async fn dead_letter_topic(visit: &Visit, group: &str) -> Option<String> {
+    // A denied request would be in the audit log.
+    if !visit.user.allows(Operation::DescribeConfigs, Resource::group(group)) {
+        return None;
+    }
+    let settings =
+        visit.admin.describe_config(&ConfigResource::Group(group.to_owned())).await.ok()?;
+    let setting =
+        settings.into_iter().find(|entry| entry.name == "errors.deadletterqueue.topic.name");
+    setting?.value.filter(|topic| !topic.is_empty())
 }
 
 fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Markup {
