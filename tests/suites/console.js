@@ -298,6 +298,13 @@ const tests = {
     varve(`dev kill 3 --persist ${settings.data}`);
     await see("broker 3 is down");
   },
+  async "a dead broker is one event, which lists its partitions"() {
+    await eventually("", "fenced, with changes of");
+    const events = page.getByRole("region", { name: "Events" }).locator("tbody tr").filter({ hasText: "broker 3: " });
+    assert.equal(await events.count(), 1, (await events.allInnerTexts()).join("\n"));
+    await events.locator("summary").click();
+    await see(/\/\d+: /, events);
+  },
   async "a topic is emptied and deleted, after its name was typed"() {
     await open("/topics/orders/settings");
     assert.match(await submit("Empty topic", { confirm: "order" }), /Nothing was changed/);

@@ -36,7 +36,7 @@ async function refresh() {
     document.hidden ||
     main.contains(document.activeElement) ||
     !getSelection().isCollapsed ||
-    main.querySelector("dialog[open]") ||
+    main.querySelector("dialog[open], details[open]") ||
     [...main.querySelectorAll(".scroll")].some((table) => table.scrollLeft > 0);
   for (let main; (main = document.querySelector("main[data-refresh]")); ) {
     await sleep(REFRESH_MS);

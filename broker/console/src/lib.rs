@@ -16,6 +16,7 @@ mod chart;
 mod cluster;
 mod content;
 mod download;
+mod events;
 mod groups;
 mod history;
 mod impact;

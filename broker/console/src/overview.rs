@@ -10,12 +10,11 @@ use varve_inspect::{Facts, why_slow};
 use varve_server::overview::{BrokerOverview, BrokerStatus};
 
 use crate::chart::{Chart, Points};
-use crate::content::visible;
+use crate::events;
 use crate::page::{Page, Section};
 use crate::visit::{RATE_WINDOW, Visit};
-use crate::widgets::{ago, empty, findings, or_dash, rate, stat, table};
+use crate::widgets::{empty, findings, or_dash, rate, stat};
 
-const EVENTS_SHOWN: usize = 12;
 /// A chart has about this many points.
 const POINTS_MAX: i64 = 120;
 /// Each broker has two samples in a step, although their clocks are not aligned.
@@ -59,7 +58,7 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
             (chart("Produce latency", latency, 1_000).draw(&[("p99", time(|sample| sample.produce_p99_us)), ("p50", time(|sample| sample.produce_p50_us))]))
         }
         (racks(&facts))
-        (events(&facts))
+        (events::card(&facts.events, facts.now_ms))
     };
     Page::new("Overview", body).section(Section::Overview).refreshed()
 }
@@ -158,20 +157,4 @@ pub(crate) fn status_badge(broker: &BrokerOverview) -> Markup {
         _ => "warn",
     };
     html! { span class={ "badge " (tone) } { (broker.status().name()) } }
-}
-
-fn events(facts: &Facts) -> Markup {
-    let rows = html! {
-        @for event in facts.events.iter().rev().take(EVENTS_SHOWN) {
-            tr { td.muted.nowrap { (ago(event.time_ms, facts.now_ms)) } td { (visible(&event.subject.to_string(), 120)) } td { (visible(&event.change.to_string(), 200)) } td.muted { (visible(&event.reason.to_string(), 200)) } }
-        }
-    };
-    html! {
-        section.card {
-            header { h2 { "Recent events" } code.muted { "varve cluster events" } }
-            @if facts.events.is_empty() {
-                (empty("No events", html! { "Elections and changes of topics appear here. They need DescribeConfigs on the cluster." }))
-            } @else { (table(&["When", "Subject", "Change", "Reason"], rows)) }
-        }
-    }
 }
