@@ -267,6 +267,24 @@ const tests = {
     await open("/topics/large/settings");
     await change("Delete topic", { confirm: "large" });
   },
+  async "the cluster shows its brokers, quotas and backups"() {
+    await follow("link", "Cluster");
+    assert.deepEqual([await column(3), await page.getByText("controller").count()], [["rack-1", "rack-2", "rack-3"], 1]);
+    await follow("link", "Quotas");
+    assert.deepEqual([await column(1), await column(3)], [["user=bob"], ["1 KiB/s"]]);
+    const { backup } = JSON.parse(varve("cluster backup now --format json"));
+    await follow("link", "Backups");
+    assert.ok((await column(1)).includes(String(backup)));
+  },
+  async "a queue links to its dead letters"() {
+    varve("topic create dlq.orders -c errors.deadletterqueue.group.enable=true");
+    varve("group config packers share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.orders");
+    varve("consume orders -g packers --share -n 1");
+    await eventually("/group?name=packers", "Waiting dead letters");
+    await follow("link", "Dead letters");
+    assert.equal(page.url(), `${settings.url}/topics/dlq.orders`);
+    varve("topic delete dlq.orders --yes");
+  },
   async "another site cannot submit a form"() {
     const site = `${settings.url.replace("127.0.0.1", "localhost")}/other`;
     await page.route(site, (route) => route.fulfill({ contentType: "text/html", body:
@@ -305,6 +323,13 @@ const tests = {
     await events.locator("summary").click();
     await see(/\/\d+: /, events);
   },
+  async "a move to the dead broker stays in the list of moves"() {
+    varve("topic create moved -p 1 -r 1");
+    varve("cluster partitions move moved -p 0:3 --no-wait");
+    await eventually("/moves", "moved/0");
+    assert.equal(await row("moved/0").locator("td").nth(2).innerText(), "3");
+    varve("topic delete moved --yes");
+  },
   async "a topic is emptied and deleted, after its name was typed"() {
     await open("/topics/orders/settings");
     assert.match(await submit("Empty topic", { confirm: "order" }), /Nothing was changed/);
@@ -327,6 +352,10 @@ async function screenshots() {
   varve("security user create billing");
   varve("security acl allow billing read topic:orders");
   varve("security acl allow billing read group:billing");
+  varve("security quota set user=billing consumer_byte_rate=10MiB request_percentage=50");
+  varve("topic create dlq.orders -c errors.deadletterqueue.group.enable=true");
+  varve("group config packers errors.deadletterqueue.topic.name=dlq.orders");
+  background("consume orders -g packers --share");
   background("bench produce page-views --rate 400 --duration 10m");
   background("consume page-views -g analytics");
   background("consume orders -g shipping");
@@ -334,13 +363,14 @@ async function screenshots() {
   for (let round = 0; round < 22; round++) {
     varve(["produce", "orders", "-H", "source:shop", "-f", "%k %v\\n"], [...Array(40).keys()].map((it) => order(40 * round + it)).join(""));
     if (round % 7 === 2) background(`bench produce payments --rate ${200 + 20 * round} --duration 20s`);
+    if (round % 7 === 5) varve("cluster backup now");
     await sleep(5000);
   }
   await logIn("admin", adminPassword);
   await see("Recent events");
   const pages = { overview: "", topics: "/topics", records: "/topics/orders", record: "/topics/orders/records/0/3", partitions: "/topics/orders/partitions",
-    settings: "/topics/orders/settings", groups: "/groups", group: "/group?name=billing", why: "/group/why?name=billing",
-    reset: "/group/reset?name=billing&topic=orders&to=end", security: "/security",
+    settings: "/topics/orders/settings", groups: "/groups", group: "/group?name=billing", queue: "/group?name=packers", why: "/group/why?name=billing",
+    reset: "/group/reset?name=billing&topic=orders&to=end", security: "/security", history: "/history",
     brokers: "/brokers", moves: "/moves", backups: "/backups", quotas: "/quotas", transactions: "/transactions" };
   for (const [suffix, colorScheme, width] of [["", "light", 1360], ["-dark", "dark", 1360], ["-narrow", "light", 390]]) {
     await page.emulateMedia({ colorScheme });

@@ -2,11 +2,16 @@
 //! pages in a browser.
 
 use base64::Engine as _;
+use varve_client::{Client, ProducerRecord};
 use varve_harness::batches::batch_of;
+use varve_harness::clock::wait_for;
+use varve_harness::cluster::PATIENCE;
 use varve_harness::http::{get, get_with, post};
 use varve_harness::process::BrokerProcess;
 use varve_harness::secured::{self, ADMIN, PASSWORD};
 use varve_protocol::acl::{Acl, Operation, Resource};
+
+use crate::transports::block_on;
 
 const OWN_PAGE: &str = "Host: localhost\r\nOrigin: http://localhost";
 /// Every request that changes a topic or a group.
@@ -102,6 +107,22 @@ fn a_download_is_limited() {
         let path = format!("/ui/topics/t/download?records={}", vec![place; count].join(","));
         assert_eq!(get(broker.http(), &path).0, status, "{count} times {place}");
     }
+}
+
+#[test]
+fn a_transaction_is_listed_while_it_is_open() {
+    let broker = with_record(BrokerProcess::temporary(&[]));
+    block_on(async {
+        let client = Client::connect(&broker.address().to_string()).await.unwrap();
+        let producer = client.producer().transactional_id("<writer>").build().await.unwrap();
+        let transaction = producer.begin().await.unwrap();
+        transaction.send(ProducerRecord::new("t", "open")).await.unwrap();
+        let page = || get(broker.http(), "/ui/transactions").1;
+        let open = page();
+        assert!(open.contains("&lt;writer&gt;") && open.contains(">t/0<"), "{open}");
+        transaction.commit().await.unwrap();
+        wait_for("the end", PATIENCE, || page().contains("No open transactions").then_some(()));
+    });
 }
 
 #[test]
