@@ -1,6 +1,7 @@
 //! Tables: aligned text for people, JSON for programs.
 
 use serde_json::{Map, Value};
+use varve_inspect::units::size;
 
 use super::exit::CliError;
 use super::output::{OutputArgs, print_json, print_text};
@@ -11,6 +12,8 @@ use super::style::{Style, one_line};
 pub(crate) enum Cell {
     Text(String),
     Number(i64),
+    /// With a unit in text, and in bytes in JSON.
+    Size(u64),
     /// Unknown, or not applicable.
     None,
 }
@@ -66,6 +69,7 @@ impl Cell {
         match self {
             Self::Text(text) => one_line(text),
             Self::Number(number) => number.to_string(),
+            Self::Size(bytes) => size(*bytes),
             Self::None => "-".to_owned(),
         }
     }
@@ -74,6 +78,7 @@ impl Cell {
         match self {
             Self::Text(text) => Value::String(text.clone()),
             Self::Number(number) => Value::from(*number),
+            Self::Size(bytes) => Value::from(*bytes),
             Self::None => Value::Null,
         }
     }

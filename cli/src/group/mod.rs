@@ -4,9 +4,12 @@ mod describe;
 pub(crate) mod lookup;
 mod seek;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use clap::Subcommand;
 use regex::Regex;
 use varve_client::{Admin, ConfigChange, ConfigResource, TopicPartition, UnusedKind};
+use varve_inspect::ask_each;
 use varve_inspect::units::plural;
 use varve_metadata::topic_config::GROUP_CONFIGS;
 
@@ -22,7 +25,7 @@ use super::unused::UnusedArgs;
 /// The commands about consumer groups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List groups
+    /// List groups, with their lag of a few seconds ago
     #[command(visible_alias = "ls")]
     List(ListArgs),
     /// Describe groups: state, members, committed offsets and lag
@@ -118,13 +121,22 @@ async fn list(connection: &ConnectionArgs, arguments: &ListArgs) -> Result<(), C
     let mut groups = admin.list_groups(&states, &types).await?;
     let completeness = check_complete(&admin, &coordinators).await;
     groups.sort_by(|left, right| left.group.cmp(&right.group));
-    let mut table = Table::new(["BROKER", "GROUP", "STATE", "TYPE"]);
+    let brokers: BTreeSet<_> = groups.iter().map(|group| group.coordinator).collect();
+    let measured = ask_each(&Vec::from_iter(brokers), |id| admin.list_lags(id)).await;
+    let mut lags = BTreeMap::new();
+    for (broker, groups) in &measured {
+        let complete = groups.iter().filter(|lag| lag.is_complete());
+        lags.extend(complete.map(|lag| ((*broker, lag.group.clone()), lag.records())));
+    }
+    let mut table = Table::new(["BROKER", "GROUP", "STATE", "TYPE", "LAG"]);
     for group in groups {
+        let lag = lags.remove(&(group.coordinator, group.group.clone()));
         table.row([
             group.coordinator.into(),
             group.group.into(),
             group.state.into(),
             group.group_type.into(),
+            lag.into(),
         ]);
     }
     table.print(&arguments.output).and(completeness)

@@ -1,13 +1,14 @@
 //! `varve topic describe`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use varve_client::{
-    Admin, AdminError, ConfigEntry, ConfigResource, ConfigSource, OffsetSpec, RequestError,
-    TopicDescription,
+    Admin, AdminError, ConfigEntry, ConfigResource, ConfigSource, OffsetSpec, PartitionDescription,
+    RequestError, TopicDescription, TopicPartition,
 };
-use varve_inspect::units::setting;
+use varve_inspect::ask_each;
+use varve_inspect::units::{setting, size};
 
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
@@ -55,7 +56,9 @@ pub(super) async fn describe(
     let mut texts = Vec::new();
     let mut failures = Vec::new();
     let racks = racks(&admin).await;
-    for (name, described) in describe_in_full(&admin, &names).await? {
+    let topics = describe_in_full(&admin, &names).await?;
+    let sizes = Sizes::ask(&admin, &topics).await;
+    for (name, described) in topics {
         let topic = match described {
             Ok(topic) => topic,
             Err(error) => {
@@ -63,7 +66,8 @@ pub(super) async fn describe(
                 continue;
             }
         };
-        let partitions = partition_table(&admin, &topic, &racks).await;
+        let partitions = partition_table(&admin, &topic, &racks, &sizes).await;
+        let size_bytes = sizes.of_topic(&topic);
         let configs = match admin.describe_config(&ConfigResource::Topic(name.clone())).await {
             Err(error)
                 if error.code() == Some(varve_client::ErrorCode::TopicAuthorizationFailed)
@@ -82,6 +86,7 @@ pub(super) async fn describe(
             "internal": topic.is_internal,
             "partition_count": topic.partitions.len(),
             "replicas": replicas,
+            "size": size_bytes,
             "partitions": partitions.json(),
             "tiers": tiers.json(),
             "configs": config_table(&configs, false).json(),
@@ -90,11 +95,12 @@ pub(super) async fn describe(
         let mut parts = Vec::new();
         if all || arguments.print_summary {
             parts.push(format!(
-                "{}\nNAME        {}\nTOPIC-ID    {}\nPARTITIONS  {}\nREPLICAS    {replicas}{}",
+                "{}\nNAME        {}\nTOPIC-ID    {}\nPARTITIONS  {}\nREPLICAS    {replicas}\nSIZE        {}{}",
                 style.bold("SUMMARY"),
                 topic.name,
                 topic.topic_id,
                 topic.partitions.len(),
+                size_bytes.map_or_else(|| "-".to_owned(), size),
                 if topic.is_internal { "\nINTERNAL    true" } else { "" },
             ));
         }
@@ -137,6 +143,40 @@ async fn describe_in_full(
     }
 }
 
+/// The bytes of each replica, by its partition and its broker.
+struct Sizes(BTreeMap<(TopicPartition, i32), u64>);
+
+impl Sizes {
+    /// Asks the leaders of these topics. Without Describe on the cluster, all sizes are unknown.
+    async fn ask(admin: &Admin, topics: &[(String, Result<TopicDescription, AdminError>)]) -> Self {
+        let partitions =
+            topics.iter().flat_map(|(_, topic)| topic).flat_map(|topic| &topic.partitions);
+        let leaders: BTreeSet<_> = partitions.filter_map(|partition| partition.leader).collect();
+        let leaders = Vec::from_iter(leaders);
+        let described =
+            ask_each(&leaders, |id| async move { admin.describe_log_dirs(&[id]).await });
+        let mut sizes = BTreeMap::new();
+        for (broker, directories) in described.await.into_values().flatten() {
+            for log in directories.into_iter().flatten().flat_map(|directory| directory.partitions)
+            {
+                let at = TopicPartition::new(log.topic, log.partition);
+                sizes.insert((at, broker), log.size_bytes.unsigned_abs());
+            }
+        }
+        Self(sizes)
+    }
+
+    /// On the disk of the leader.
+    fn of_partition(&self, topic: &str, partition: &PartitionDescription) -> Option<u64> {
+        self.0.get(&(TopicPartition::new(topic, partition.partition), partition.leader?)).copied()
+    }
+
+    /// `None` if the size of any partition is unknown.
+    fn of_topic(&self, topic: &TopicDescription) -> Option<u64> {
+        topic.partitions.iter().map(|partition| self.of_partition(&topic.name, partition)).sum()
+    }
+}
+
 /// The rack of each broker that has one.
 async fn racks(admin: &Admin) -> BTreeMap<i32, String> {
     let brokers = match admin.describe_all_brokers().await {
@@ -150,6 +190,7 @@ async fn partition_table(
     admin: &Admin,
     topic: &TopicDescription,
     racks: &BTreeMap<i32, String>,
+    sizes: &Sizes,
 ) -> Table {
     let [starts, ends] = positions::bounds(admin, topic).await;
     let mut table = Table::new([
@@ -162,6 +203,7 @@ async fn partition_table(
         "RACKS",
         "LOG-START-OFFSET",
         "HIGH-WATERMARK",
+        "SIZE",
         "ERROR",
     ]);
     for partition in &topic.partitions {
@@ -185,6 +227,7 @@ async fn partition_table(
             racks_of(&partition.replicas, racks).into(),
             offset(&starts),
             offset(&ends),
+            sizes.of_partition(&topic.name, partition).map(Cell::Size).into(),
             wrong.into(),
         ]);
     }

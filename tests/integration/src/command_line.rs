@@ -7,6 +7,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use varve_harness::clock::wait_for;
 
 /// Maximum duration of a command, even on a busy machine.
 const COMMAND_MAX: Duration = Duration::from_secs(60);
@@ -297,6 +298,18 @@ fn a_first_hour() {
     let described: serde_json::Value = serde_json::from_str(&described).expect("JSON");
     assert_eq!(described[0]["total_lag"], 1, "{described}");
     assert_eq!(described[0]["state"], "Empty");
+    let json = |arguments: &[&str]| -> serde_json::Value {
+        let printed = dev.says(&[arguments, &["--format", "json"]].concat(), "");
+        serde_json::from_str(&printed).expect("JSON")
+    };
+    wait_for("the lag in the list", COMMAND_MAX, || {
+        (json(&["group", "list"])[0]["lag"] == 1).then_some(())
+    });
+    // Only partition 1 has records.
+    let topic = &json(&["topic", "describe", "orders"])[0];
+    assert!(topic["partitions"][1]["size"].as_u64() > topic["partitions"][0]["size"].as_u64());
+    let sizes = (0..3).map(|partition| topic["partitions"][partition]["size"].as_u64());
+    assert_eq!(topic["size"], sizes.sum::<Option<u64>>().expect("all are known"));
     assert_eq!(dev.says(&[&group[..], &["1"]].concat(), ""), "3\n");
     let beyond = dev.varve(&["group", "seek", "billing", "--to", "9"], "");
     assert!(String::from_utf8_lossy(&beyond.stderr).contains("before 9"), "{beyond:?}");
