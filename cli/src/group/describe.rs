@@ -56,7 +56,7 @@ pub(super) async fn describe(
         let measured = admin.describe_lag(name).await.unwrap_or_default();
         let mut lags = Lags::of(&admin, &group, &measured).await?;
         lags.correct(&measured);
-        lags.note_gaps();
+        lags.note_gaps(&group);
         if !arguments.no_lag_time {
             lags.measure_time(&client).await;
         }
@@ -142,20 +142,30 @@ struct Lag {
     log_start: Option<i64>,
     log_end: Option<i64>,
     behind_ms: Option<i64>,
+    /// Whether a varve coordinator has listed the partition.
+    is_measured: bool,
     /// As a varve broker has counted them, without transaction markers and aborted records.
     unread: Option<i64>,
     time_to_loss_ms: Option<i64>,
 }
 
 impl Lag {
-    /// The number of offsets between the committed offset and the end of the log. Without a
-    /// committed offset, this counts from the start of the log.
+    /// What a varve broker has counted, or else the offsets up to the end of the log.
     fn records(&self) -> Option<i64> {
-        if self.unread.is_some() {
-            return self.unread;
-        }
-        let from = self.committed.or(self.log_start)?.max(self.log_start.unwrap_or(0));
-        Some(self.log_end?.saturating_sub(from).max(0))
+        self.unread.or_else(|| Some(self.log_end?.saturating_sub(self.first_unread()?).max(0)))
+    }
+
+    /// Without a committed offset, a varve coordinator chooses it. With other brokers, it is the
+    /// start of the log.
+    fn first_unread(&self) -> Option<i64> {
+        let from = self.committed.or(self.log_start.filter(|_| !self.is_measured))?;
+        Some(from.max(self.log_start.unwrap_or(0)))
+    }
+
+    /// The offsets of a partition without a commit that are no lag.
+    fn uncounted(&self) -> Option<i64> {
+        let all = self.log_end?.saturating_sub(self.log_start?);
+        Some(all.saturating_sub(self.records()?).max(0)).filter(|_| self.committed.is_none())
     }
 }
 
@@ -213,21 +223,22 @@ impl Lags {
         Ok(Self { partitions })
     }
 
-    /// Takes what the coordinator has measured for committed offsets.
+    /// Takes what the coordinator has measured, so that the lag is that of the metrics.
     fn correct(&mut self, measured: &GroupLag) {
         let known = |value: i64| (value >= 0).then_some(value);
-        for (at, lag) in self.partitions.iter_mut().filter(|(_, lag)| lag.committed.is_some()) {
+        for (at, lag) in &mut self.partitions {
             let Some(PartitionLag { unread, .. }) = measured.partition(&at.topic, at.partition)
             else {
                 continue;
             };
+            lag.is_measured = true;
             lag.unread = known(unread.records);
             lag.behind_ms = known(unread.age_ms);
             lag.time_to_loss_ms = known(unread.time_to_loss_ms);
         }
     }
 
-    fn note_gaps(&self) {
+    fn note_gaps(&self, group: &GroupDescription) {
         if let Some((at, _)) = self.partitions.iter().find(|(_, lag)| lag.records().is_none()) {
             let unknown = self.partitions.values().filter(|lag| lag.records().is_none()).count();
             print_note(&format!(
@@ -237,7 +248,15 @@ impl Lags {
                 at.partition
             ));
         }
-        if self.partitions.values().any(|lag| lag.committed.is_none() && lag.records() > Some(0)) {
+        let lags = || self.partitions.values();
+        let uncounted: i64 = lags().filter_map(Lag::uncounted).sum();
+        if uncounted > 0 && !group.members.is_empty() && !group.is_share() {
+            print_note(&format!(
+                "Without a committed offset, the lag counts from when the members joined. They may \
+                 also read up to {} from before.",
+                plural(uncounted, "record")
+            ));
+        } else if lags().any(|lag| lag.committed.is_none() && lag.records() > Some(0)) {
             print_note("Without a committed offset, the lag counts from the start of the log.");
         }
     }
@@ -249,10 +268,7 @@ impl Lags {
         for (at, lag) in self.partitions.iter_mut().filter(|(_, lag)| lag.behind_ms.is_none()) {
             match lag.records() {
                 Some(0) => lag.behind_ms = Some(0),
-                Some(_) => {
-                    let from = lag.committed.unwrap_or(0).max(lag.log_start.unwrap_or(0));
-                    asked.insert(at.clone(), from);
-                }
+                Some(_) => asked.extend(lag.first_unread().map(|from| (at.clone(), from))),
                 None => {}
             }
         }
@@ -338,5 +354,22 @@ mod tests {
         assert_eq!(lag(Some(3), 6, 10).records(), Some(4));
         assert_eq!(lag(Some(12), 6, 10).records(), Some(0));
         assert_eq!(Lag::default().records(), None);
+    }
+
+    /// Regression: without a commit, the command counted the whole log, and the metrics did not.
+    #[test]
+    fn the_lag_without_a_commit_is_that_of_the_coordinator() {
+        let measured = |unread| Lag {
+            log_start: Some(2),
+            log_end: Some(10),
+            is_measured: true,
+            unread,
+            ..Lag::default()
+        };
+        assert_eq!(
+            [measured(Some(3)).records(), measured(Some(3)).uncounted()],
+            [Some(3), Some(5)]
+        );
+        assert_eq!(measured(None).records(), None);
     }
 }
