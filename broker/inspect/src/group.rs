@@ -239,17 +239,28 @@ impl Case<'_> {
 
     /// How long records have waited in partitions whose offsets move, if that is unusually long.
     fn long_wait_ms(&self) -> Option<i64> {
+        self.lag.partitions().filter_map(|(_, partition)| self.long_wait_in(partition)).max()
+    }
+
+    fn long_wait_in(&self, partition: &PartitionLag) -> Option<i64> {
         let now_ms = self.facts.now_ms;
-        let waits = self.lag.partitions().filter_map(|(_, partition)| {
-            let interval_ms = partition.previous_stall_ms.min(*STALL_MS.end());
-            let moves = interval_ms > 0
-                && now_ms - partition.stalled_since_ms <= LAG_MS_MIN.max(2 * interval_ms);
-            let wait_ms = (now_ms - partition.goal_since_ms).max(partition.previous_goal_ms);
-            let wait_ms = wait_ms.min(partition.unread.age_ms);
-            (moves && partition.goal_since_ms > 0 && wait_ms >= LAG_MS_MIN.max(3 * interval_ms))
-                .then_some(wait_ms)
-        });
-        waits.max()
+        let interval_ms = partition.previous_stall_ms.min(*STALL_MS.end());
+        let moves = interval_ms > 0
+            && now_ms - partition.stalled_since_ms <= LAG_MS_MIN.max(2 * interval_ms);
+        let wait_ms = (now_ms - partition.goal_since_ms).max(partition.previous_goal_ms);
+        let wait_ms = wait_ms.min(partition.unread.age_ms);
+        (moves && partition.goal_since_ms > 0 && wait_ms >= LAG_MS_MIN.max(3 * interval_ms))
+            .then_some(wait_ms)
+    }
+
+    /// Whether a member works through a backlog. Clients do so one partition after the other, so
+    /// its other partitions wait.
+    fn is_busy(&self, member: &MemberDescription) -> bool {
+        let mut owned =
+            member.assignment.iter().filter_map(|at| self.lag.partition(&at.topic, at.partition));
+        owned.any(|partition| {
+            self.stalled_since(partition).is_none() && self.long_wait_in(partition).is_some()
+        })
     }
 
     /// Since when the offset of a partition has not moved, if that is unusually long.
@@ -578,15 +589,18 @@ impl Case<'_> {
             .members
             .iter()
             .flat_map(|member| {
-                member.assignment.iter().map(move |at| ((&*at.topic, at.partition), member))
+                let owner = (member, self.is_busy(member));
+                member.assignment.iter().map(move |at| ((&*at.topic, at.partition), owner))
             })
             .collect();
         let mut stalled: BTreeMap<Option<String>, Vec<(&str, &PartitionLag, i64)>> =
             BTreeMap::new();
         for (topic, lag) in self.lag.partitions() {
             let owner = owners.get(&(topic, lag.partition)).copied();
-            if let Some(since_ms) = self.stalled_since(lag) {
-                stalled.entry(owner.map(describe)).or_default().push((topic, lag, since_ms));
+            let is_busy = owner.is_some_and(|(_, is_busy)| is_busy);
+            if let Some(since_ms) = self.stalled_since(lag).filter(|_| !is_busy) {
+                let owner = owner.map(|(member, _)| describe(member));
+                stalled.entry(owner).or_default().push((topic, lag, since_ms));
             }
         }
         let finding = |(owner, partitions): (Option<String>, Vec<(&str, &PartitionLag, i64)>)| {
@@ -602,7 +616,8 @@ impl Case<'_> {
                 Some(member) => Finding::new(
                     "stuck-member",
                     format!(
-                        "member {member} is stuck: it sends heartbeats, but commits no progress"
+                        "member {member} is stuck in {topic}/{}: it sends heartbeats, but commits no progress there",
+                        first.partition
                     ),
                 )
                 .next(

@@ -381,6 +381,42 @@ fn slow_consumers() {
     });
 }
 
+/// Regression: a member that worked through one partition after the other was called stuck.
+#[test]
+fn a_member_with_a_backlog_in_another_partition_is_slow() {
+    check(async |scene| {
+        scene.produce(MINUTE, None).await;
+        let _consumer = run_in_first_partition(&scene, SECOND).await;
+        scene.expect(&[Question::Group], "slow-consumers", "slower").await;
+    });
+}
+
+#[test]
+fn a_member_that_keeps_up_in_another_partition_is_stuck() {
+    check(async |scene| {
+        let _consumer = run_in_first_partition(&scene, Duration::ZERO).await;
+        scene.expect(&[Question::Group], "stuck-member", "is stuck in orders/1").await;
+    });
+}
+
+/// Produces for a minute, while the only member processes just partition 0.
+async fn run_in_first_partition(scene: &Scene, work: Duration) -> Consumer {
+    let mut consumer = reader(&scene.client, "billing", COMMITS).await;
+    let consuming = async {
+        while let Some(record) = consumer.recv().await.unwrap() {
+            if record.partition == 0 {
+                sleep(work).await;
+                consumer.mark(&record);
+            }
+        }
+    };
+    tokio::select! {
+        () = scene.produce(MINUTE, None) => {}
+        () = consuming => {}
+    }
+    consumer
+}
+
 #[test]
 fn a_stuck_member() {
     check(async |scene| {
