@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::REMOTE_URL;
 use varve_partition::consumer_fetch::read::ReadTurns;
 use varve_partition::reader::ReadResources;
 use varve_protocol::codec::Text;
 use varve_protocol::condition::{BucketActivity, Condition};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{MonotonicMs, Offset, PartitionIndex};
+use varve_protocol::vocabulary::{MonotonicMs, Offset, PartitionIndex, TopicIdPartition};
 use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{Exposition, Gauge, Kind, seconds};
@@ -100,6 +101,17 @@ impl Failure {
         error: impl ToString,
     ) -> Self {
         Self { partition: Some((topic.to_owned(), partition)), error: Text::new(error) }
+    }
+
+    /// Like [`Self::of_partition`]. A topic that `image` lacks has no name.
+    pub(crate) fn of_stored(
+        image: &MetadataImage,
+        name: TopicIdPartition,
+        error: impl ToString,
+    ) -> Self {
+        let topic = image.stored_topic(name.topic_id);
+        let partition = topic.map(|topic| (topic.name.to_string(), name.partition));
+        Self { partition, error: Text::new(error) }
     }
 
     fn into_condition(self, activity: BucketActivity) -> Condition {

@@ -35,6 +35,26 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Regression: the warning had only the path of the partition, which has the ID of its topic.
+#[test]
+fn a_failed_listing_names_its_topic() {
+    let bucket = tempfile::tempdir().unwrap();
+    let url = format!("\"file://{}\"", bucket.path().display());
+    let mut broker = BrokerProcess::temporary(&[("remote_storage_url", &url)]);
+    broker.connect().create_topic(TOPIC, 1, &[("remote.storage.enable", "true")]).unwrap();
+    broker.connect().produce(TOPIC, 0, batch_of("first")).unwrap();
+    check(&broker, "cluster backup now", 0, "tiered");
+    broker.terminate();
+    let partitions = bucket.path().join("p");
+    fs::remove_dir_all(&partitions).unwrap();
+    fs::write(&partitions, "").unwrap();
+    broker.restart();
+    wait_for("the warning", PATIENCE, || {
+        let (_, text) = varve(&broker, "cluster health");
+        text.contains("cannot list the objects in the bucket: orders/0: ").then_some(())
+    });
+}
+
 #[test]
 fn one_command_repairs_backups_and_objects() {
     let bucket = tempfile::tempdir().unwrap();

@@ -79,16 +79,16 @@ pub(super) async fn run(broker: &Broker, tier: &Tier) {
         while let Some((name, manifest)) = audits.next().await {
             match manifest {
                 Ok(manifest) => audited.extend(manifest.map(|manifest| (name, manifest))),
-                Err(error) => result = Err(error),
+                Err(error) => result = Err(Failure::of_stored(&image, name, error)),
             }
         }
-        broker.remote.note(BucketActivity::Audit, result.clone().map_err(Failure::of_cluster));
-        match result {
-            Ok(()) => {
-                done = Some(sequence);
-                broker.remote.is_audited.store(true, Ordering::SeqCst);
-            }
-            Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
+        let has_failed = result.is_err();
+        broker.remote.note(BucketActivity::Audit, result);
+        if has_failed {
+            tokio::time::sleep(RETRY_BACKOFF).await;
+        } else {
+            done = Some(sequence);
+            broker.remote.is_audited.store(true, Ordering::SeqCst);
         }
     }
 }

@@ -383,7 +383,7 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
         };
         let (mut plan, mut result) = match planning.await {
             Ok(plan) => (plan, Ok(())),
-            Err(error) => (Vec::new(), Err(error)),
+            Err(error) => (Vec::new(), Err(Failure::of_cluster(error))),
         };
         plan.retain(|collection| {
             collection.oldest.is_none() || collected.get(&collection.name) != Some(collection)
@@ -395,10 +395,10 @@ async fn collect_garbage(broker: &Broker, tier: &Tier, mut due: watch::Receiver<
         while let Some((collection, outcome)) = collecting.next().await {
             match outcome {
                 Ok(()) => _ = collected.insert(collection.name, collection),
-                Err(error) => result = Err(error.into()),
+                Err(error) => result = Err(Failure::of_stored(&image, collection.name, error)),
             }
         }
 
-        broker.remote.note(BucketActivity::DeleteGarbage, result.map_err(Failure::of_cluster));
+        broker.remote.note(BucketActivity::DeleteGarbage, result);
     }
 }

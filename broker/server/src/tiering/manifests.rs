@@ -7,7 +7,6 @@ use std::time::Duration;
 use varve_metadata::MetadataImage;
 use varve_protocol::condition::BucketActivity;
 use varve_protocol::vocabulary::TopicIdPartition;
-use varve_tier::backups::OwnerError;
 
 use super::backups::check_newest_backup;
 use crate::broker::Broker;
@@ -27,7 +26,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>) {
             visited.clear();
         }
         let result = put_back(&broker, &tier, &image, &mut visited).await;
-        broker.remote.note(BucketActivity::RewriteManifests, result.map_err(Failure::of_cluster));
+        broker.remote.note(BucketActivity::RewriteManifests, result);
     }
 }
 
@@ -36,7 +35,7 @@ async fn put_back(
     tier: &Tier,
     image: &MetadataImage,
     visited: &mut BTreeSet<TopicIdPartition>,
-) -> Result<(), OwnerError> {
+) -> Result<(), Failure> {
     let partitions =
         image.stored_topics().flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
     let due: Vec<_> = partitions
@@ -48,10 +47,11 @@ async fn put_back(
     if due.is_empty() || image.bucket().usable_url() != Some(&tier.url) {
         return Ok(());
     }
-    check_newest_backup(broker, tier).await?;
+    check_newest_backup(broker, tier).await.map_err(Failure::of_cluster)?;
     for (name, manifests) in due {
         for (path, manifest) in manifests {
-            if tier.store.put_back(&path, &manifest).await? {
+            let written = tier.store.put_back(&path, &manifest).await;
+            if written.map_err(|error| Failure::of_stored(image, name, error))? {
                 tracing::warn!(partition = %name, path, "rewrote missing or corrupt manifest");
             }
         }
