@@ -32,22 +32,22 @@ pub(super) fn data_folder(trial: &Trial<'_>) -> String {
 
 /// A new thread has the name of its parent until it sets its own, so equal names count once.
 pub(super) fn log_threads(trial: &Trial<'_>) -> String {
-    BTreeSet::from_iter(thread_names(trial, "log-")).len().to_string()
+    BTreeSet::from_iter(thread_names(trial, "log-").concat()).len().to_string()
 }
 
 pub(super) fn has_many_workers(trial: &Trial<'_>) -> String {
-    (thread_names(trial, "net").len() >= 12).to_string()
+    thread_names(trial, "net").iter().any(|names| names.len() >= 12).to_string()
 }
 
-/// The names of the threads that begin with `prefix`. The kernel can leave out threads of a
-/// listing while others end, so the longest of several listings counts.
-fn thread_names(trial: &Trial<'_>, prefix: &str) -> Vec<String> {
+/// Several listings of the names of the threads that begin with `prefix`. The kernel can leave
+/// threads out of a listing while others end.
+fn thread_names(trial: &Trial<'_>, prefix: &str) -> Vec<Vec<String>> {
     let listing = || {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", trial.broker.id())).unwrap();
         let names = tasks.flatten().map(|task| std::fs::read_to_string(task.path().join("comm")));
         names.flatten().filter(|name| name.starts_with(prefix)).collect()
     };
-    (0..10).map(|_| listing()).max_by_key(Vec::len).unwrap_or_default()
+    (0..10).map(|_| listing()).collect()
 }
 
 pub(super) fn logs_its_start(trial: &Trial<'_>) -> String {
