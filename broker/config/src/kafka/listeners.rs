@@ -85,23 +85,31 @@ impl Listener {
                     missing.push("auth");
                 }
             }
-            None if name == INTERNAL && protocol != "PLAINTEXT" => {
-                if config.listeners.internal.tls.ca.is_none() && !config.cluster.voters.is_empty() {
-                    missing.extend(["tls.cert", "tls.key", "tls.ca"]);
-                }
+            None if name == INTERNAL
+                && protocol != "PLAINTEXT"
+                && config.listeners.internal.tls.ca.is_none()
+                && !config.cluster.voters.is_empty() =>
+            {
+                missing.extend(["tls.cert", "tls.key", "tls.ca"]);
             }
             None => {}
         }
         let keys: Vec<_> = missing.iter().map(|key| format!("listeners.{name}.{key}")).collect();
         let variable = keys.first()?.to_ascii_uppercase().replace('.', "__");
-        Some(self.source.problem(
-            &format!("the listener {kafka_name} uses {protocol}, and varve reads neither key stores nor JAAS"),
-            format!(
-                "set {}, for example with --set or as VARVE_{variable}. Certificates and keys are PEM \
-                 files, and `auth` is \"password\" or \"oidc\". `varve security init` creates such files",
-                keys.join(", ")
-            ),
-        ))
+        let mut help = format!(
+            "set {}, with --set or in a variable such as VARVE_{variable}. Certificates and keys are \
+             PEM files, which `varve security init` creates",
+            keys.join(", ")
+        );
+        if missing.contains(&"auth") {
+            help += ". `auth` is \"password\" or \"oidc\". Logins also need TLS on the internal port, \
+                     security.admin_password_file for the first user, and `varve security user \
+                     create` and ACLs for the others";
+        }
+        let message = format!(
+            "the listener {kafka_name} uses {protocol}, and varve reads neither key stores nor JAAS"
+        );
+        Some(self.source.problem(&message, help))
     }
 }
 
@@ -202,7 +210,20 @@ impl Translation {
                 }
                 (None, None) => return,
             };
-        self.add_security(INTERNAL, &bound, &listeners, properties, machine);
+        // The port also carries the records, which Kafka sends to the listener between brokers.
+        let is_secure =
+            |name: &&String| listeners.protocol(name).is_some_and(|name| name != "PLAINTEXT");
+        let mut names = std::iter::once(&bound)
+            .chain(for_clients.first().copied())
+            .map(|endpoint| &endpoint.name);
+        let name = names.find(is_secure).unwrap_or(&bound.name).clone();
+        self.add_security(
+            INTERNAL,
+            &Endpoint { name, ..bound.clone() },
+            &listeners,
+            properties,
+            machine,
+        );
         self.add_addresses(INTERNAL, &bound, &advertised, &listeners.source, machine);
     }
 
@@ -285,9 +306,12 @@ impl Translation {
         }
         // A variable cannot tell the underscore in a listener's name from a dot.
         let lower_name = kafka_name.to_ascii_lowercase();
-        let own = [lower_name.replace('_', "."), lower_name]
-            .iter()
-            .find_map(|name| properties.value(&format!("listener.name.{name}.ssl.client.auth")));
+        let own = [lower_name.replace('_', "."), lower_name].into_iter().flat_map(|name| {
+            // Bitnami's image has the second form, and `tls.client.auth`.
+            [format!("listener.name.{name}.ssl.client.auth"), format!("tls.{name}.client.auth")]
+        });
+        let own =
+            own.chain(["tls.client.auth".to_owned()]).find_map(|name| properties.value(&name));
         // Kafka applies the general property only to listeners without SASL.
         let general = properties.value("ssl.client.auth").filter(|_| protocol == "SSL");
         let requires_certificates = protocol.ends_with("SSL")

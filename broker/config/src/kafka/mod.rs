@@ -26,7 +26,7 @@ use crate::value::Raw;
 
 /// The properties that restrict clients, or keep records, in a way that varve lacks. Each has the
 /// value that needs no translation, and the remedy.
-const UNSUPPORTED: [(&str, &str, &str); 6] = [
+const UNSUPPORTED: [(&str, &str, &str); 8] = [
     (
         "zookeeper.connect",
         "",
@@ -44,6 +44,12 @@ const UNSUPPORTED: [(&str, &str, &str); 6] = [
         "ssl.principal.mapping.rules",
         "DEFAULT",
         "remove it, and set security.principal_rules to a list with one item for each rule",
+    ),
+    ("connections.max.reauth.ms", "0", "remove it, and set security.session_max_ms"),
+    (
+        "max.connections.per.ip.overrides",
+        "",
+        "remove it, and restrict the addresses of clients with a firewall or with ACLs",
     ),
     (
         "log.cleaner.enable",
@@ -191,7 +197,7 @@ impl Translation {
             if let Some(property) = properties.take(name)
                 && !property.value.eq_ignore_ascii_case(harmless)
             {
-                self.problems.push(property.problem("varve has no equivalent", remedy));
+                self.problems.push(property.problem("varve cannot apply it", remedy));
             }
         }
         if let Some(roles) = properties.take("process.roles")

@@ -130,6 +130,8 @@ fn what_must_not_be_ignored_stops_the_start() {
     for (variables, expected) in [
         ("KAFKA_ZOOKEEPER_CONNECT=zk:2181", "For a single broker, remove this property"),
         ("KAFKA_PROCESS_ROLES=controller", "no nodes that are only controllers"),
+        ("KAFKA_MAX_CONNECTIONS_PER_IP_OVERRIDES=10.0.0.1:9", "with a firewall"),
+        ("KAFKA_CONNECTIONS_MAX_REAUTH_MS=1000", "set security.session_max_ms"),
         ("KAFKA_NODE_ID=1 KAFKA_BROKER_ID=2", "differs from node.id"),
         ("KAFKA_LOG_DIRS=/a,/b", "one data directory"),
         ("KAFKA_LOG_RETENTION_HOURS=7d", "variable KAFKA_LOG_RETENTION_HOURS"),
@@ -158,14 +160,24 @@ fn a_secure_listener_never_becomes_plain() {
         )
     };
     let tls = "VARVE_LISTENERS__OUT_1__TLS__CERT=c VARVE_LISTENERS__OUT_1__TLS__KEY=k";
-    check_rejected(&with("SSL", ""), "set listeners.out_1.tls.cert, listeners.out_1.tls.key, for");
+    check_rejected(&with("SSL", ""), "set listeners.out_1.tls.cert, listeners.out_1.tls.key, with");
     check_rejected(&with("SASL_PLAINTEXT", ""), "as VARVE_LISTENERS__OUT_1__AUTH");
-    check_rejected(&with("SASL_SSL", tls), "set listeners.out_1.auth, for");
-    for variable in ["KAFKA_SSL_CLIENT_AUTH", "KAFKA_LISTENER_NAME_OUT_1_SSL_CLIENT_AUTH"] {
+    check_rejected(&with("SASL_SSL", tls), "set listeners.out_1.auth, with");
+    for variable in [
+        "KAFKA_SSL_CLIENT_AUTH",
+        "KAFKA_LISTENER_NAME_OUT_1_SSL_CLIENT_AUTH",
+        "KAFKA_TLS_CLIENT_AUTH",
+        "KAFKA_TLS_OUT_1_CLIENT_AUTH",
+    ] {
         let further = format!("{tls} {variable}=required");
-        check_rejected(&with("SSL", &further), "set listeners.out_1.tls.client_ca, for");
+        check_rejected(&with("SSL", &further), "set listeners.out_1.tls.client_ca, with");
     }
     load(&with("SSL", tls)).unwrap();
+    check_rejected(
+        "KAFKA_LISTENERS=SSL://:9092,C://:9093 KAFKA_CONTROLLER_LISTENER_NAMES=C
+         KAFKA_INTER_BROKER_LISTENER_NAME=SSL KAFKA_CONTROLLER_QUORUM_VOTERS=1@box:9093",
+        "set listeners.internal.tls.cert",
+    );
     check_rejected(
         "KAFKA_LISTENERS=PLAINTEXT://:9092,C://localhost:9093 KAFKA_CONTROLLER_LISTENER_NAMES=C
          KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=C:SSL KAFKA_CONTROLLER_QUORUM_VOTERS=1@localhost:9093",
