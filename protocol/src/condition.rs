@@ -93,7 +93,7 @@ coded! {
         SlowDisk = 3 => "slow disk",
         /// Messages to or from other brokers are late or lost.
         SlowLink = 4 => "slow link to other brokers",
-        /// Its disk or its links look slow while the kernel throttles it. Since cluster version 8.
+        /// Its disk or its links look slow while the kernel throttles it.
         ProcessorLimit = 5 => "processor limit that is too low",
     }
 
@@ -128,12 +128,10 @@ coded! {
         ListsOnlyItself = 5 => "would create a new cluster if it started with an empty disk; add the \
             other voters to cluster.voters in its file, and restart it",
         NoLogin = 6 => "has no listener with a login, although the cluster has users or ACLs",
-        AclsNeedUpgrade = 7 => "allows its clients everything until the upgrade is finalized; see \
-            \"Turn ACLs on\" in docs/tasks/security.md",
-        AclsOnlyReported = 8 => "allows its clients everything, because security.mode is \"report\"",
-        ResetsAdmin = 9 => "resets the password of admin at each start; remove security.reset_admin",
-        NoAdministrator = 10 => "has no administrator; set security.admin_password_file or security.super_users",
-        ShortLease = 11 => "is too far from the other brokers to keep its lease, so its consumers wait for \
+        AclsOnlyReported = 7 => "allows its clients everything, because security.mode is \"report\"",
+        ResetsAdmin = 8 => "resets the password of admin at each start; remove security.reset_admin",
+        NoAdministrator = 9 => "has no administrator; set security.admin_password_file or security.super_users",
+        ShortLease = 10 => "is too far from the other brokers to keep its lease, so its consumers wait for \
             offsets; raise broker.session.timeout.ms with `varve cluster config set`",
     }
 }

@@ -12,18 +12,11 @@ use thiserror::Error;
 pub struct ClusterVersion(pub i16);
 
 impl ClusterVersion {
-    /// The version of release 0.1.0. Every release supports all versions from this one on.
-    pub const FIRST: Self = Self(4);
-    /// Adds users, roles, ACLs and quotas.
-    pub const SECURITY: Self = Self(5);
-    /// Adds consumer groups of KIP-848, share groups, and the settings of groups.
-    pub const GROUPS: Self = Self(6);
-    /// Adds tiered topics.
-    pub const TIERING: Self = Self(7);
-    /// Adds the history of operations that can be undone, and backups of all topics.
-    pub const UNDO: Self = Self(8);
+    /// The version of release 0.1.0. Every release supports all versions from this one on. Lower
+    /// numbers belong to builds that were never released.
+    pub const FIRST: Self = Self(9);
     /// The highest version that this build supports.
-    pub const NEWEST: Self = Self::UNDO;
+    pub const NEWEST: Self = Self(9);
     /// Its name among Kafka's features.
     pub const FEATURE: &str = "cluster.version";
 

@@ -9,7 +9,6 @@ use std::fmt::Debug;
 use varve_metadata::MetadataImage;
 use varve_protocol::codec::EncodeError;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::TopicId;
 use varve_replication::quorum::ProposeError;
 
@@ -84,10 +83,6 @@ pub enum ChangeError {
     /// Nothing has changed.
     #[error("the cluster has changed while the request was planned; try again")]
     Outdated,
-    #[error(
-        "this needs cluster version {0}; upgrade all brokers, then run varve cluster upgrade finalize"
-    )]
-    NeedsVersion(ClusterVersion),
 }
 
 impl From<ProposeError> for ChangeError {
@@ -112,7 +107,6 @@ impl ChangeError {
             Self::ShuttingDown => ErrorCode::CoordinatorNotAvailable,
             // Clients try both again.
             Self::NotController | Self::Outdated => ErrorCode::NotController,
-            Self::NeedsVersion(_) => ErrorCode::UnsupportedVersion,
             Self::TooLong(_) => ErrorCode::InvalidRequest,
             Self::TooManyItems(_) => ErrorCode::PolicyViolation,
             Self::ProducerIdsExhausted => ErrorCode::UnknownServerError,

@@ -15,7 +15,6 @@ use varve_metadata::record::EjectionRecord;
 use varve_metadata::topic_config::{EJECTION_ENABLE, EJECTION_SYNC, StaticConfig};
 use varve_metadata::{BrokerFault, BrokerImage, MetadataImage};
 use varve_protocol::messages::broker_heartbeat::HealthReport;
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -87,10 +86,7 @@ impl Ejections {
         if observed.epoch != broker.epoch {
             *observed = Observed::new(broker.epoch, now);
         }
-        // Older brokers cannot read an ejection for that reason.
-        let is_throttled =
-            heartbeat.health.is_throttled && image.cluster_version() >= ClusterVersion::UNDO;
-        observed.report = Some((HealthReport { is_throttled, ..heartbeat.health }, now));
+        observed.report = Some((heartbeat.health, now));
         if broker.ejected_for.is_some() {
             if heartbeat.applied >= *observed.must_apply.get_or_insert(last) {
                 observed.must_apply = Some(last);

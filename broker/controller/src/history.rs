@@ -12,7 +12,6 @@ use varve_metadata::record::{
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, TopicImage, stored_size};
 use varve_protocol::history::{Action, AdminOperation, DropReason, OperationId, OperationState};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{TimestampMs, TopicId};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -38,19 +37,16 @@ impl Planning<'_> {
         let is_kept = self.undo_retention_ms(&action) > 0;
         let dropped = OperationState::Dropped { reason: DropReason::Expired };
         let state = if is_kept { OperationState::Kept } else { dropped };
-        self.record_as(action, state, false).filter(|_| is_kept)
+        let id = self.record_as(action, state, false);
+        is_kept.then_some(id)
     }
 
-    /// `None` if the cluster version has no history.
     pub(crate) fn record_as(
         &mut self,
         action: Action,
         state: OperationState,
         is_routine: bool,
-    ) -> Option<OperationId> {
-        if self.image.cluster_version() < ClusterVersion::UNDO {
-            return None;
-        }
+    ) -> OperationId {
         let id = self.image.history().next_id();
         let actor = self.actor.clone();
         let time = self.now;
@@ -65,7 +61,7 @@ impl Planning<'_> {
             undoes: self.undone,
         };
         self.apply(vec![operation.into()]);
-        Some(id)
+        id
     }
 
     pub(crate) fn undo_retention_ms(&self, action: &Action) -> i64 {

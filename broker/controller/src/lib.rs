@@ -42,7 +42,7 @@ pub use changes::{
     QuotaChanges, Reassign, RegisterBroker, RegisterMember, ReleasePartitions, RemoveBroker,
     ReportLogs, RequestUploads, Restore, RestoreError, RestoreTopic, SecurityError, SetBucketOwner,
     SetLostOffsets, SetStopPermit, StartMoves, UndoError, UndoOperation, Withdraw, check_restore,
-    check_security_version, is_user_name, pending_purge, select_topic,
+    is_user_name, pending_purge, select_topic,
 };
 pub use diagnosis::disk_fault;
 pub use ejections::{Ejections, QUIET_MS_MAX};

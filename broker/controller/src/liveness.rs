@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_heartbeat::HealthReport;
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -227,7 +226,7 @@ impl Liveness {
                 changes.push(LivenessChange::PreferLeaders);
             }
         }
-        changes.extend(self.follow_setting(now, image, timeout));
+        changes.extend(self.follow_setting(now, timeout));
         changes
     }
 
@@ -253,15 +252,13 @@ impl Liveness {
     fn follow_setting(
         &mut self,
         now: MonotonicMs,
-        image: &MetadataImage,
         timeout: SessionTimeout,
     ) -> Option<LivenessChange> {
         let have_leases_ended = self.note_timeout(timeout, now) >= timeout.withheld_ms()
             || sabotage::is_on(Sabotage::ShortenTimeoutEarly);
         let SessionTimeout { setting_ms, stored_ms } = timeout;
         let is_due = setting_ms > stored_ms || (setting_ms < stored_ms && have_leases_ended);
-        (is_due && image.cluster_version() >= ClusterVersion::TIERING)
-            .then_some(LivenessChange::StoreTimeout { timeout_ms: setting_ms })
+        is_due.then_some(LivenessChange::StoreTimeout { timeout_ms: setting_ms })
     }
 
     /// If the controller itself was paused (by the scheduler or a slow disk), brokers are not

@@ -9,7 +9,7 @@ use crate::{CONSUMER_OFFSETS, TopicImage};
 message! {
     /// Whether the cluster may write to its bucket.
     #[derive(Eq)]
-    pub struct BucketRecord, versions 0..=1, flexible 1 {
+    pub struct BucketRecord, versions 0..=0, flexible 0 {
         /// Rises for each backup. A backup with a higher sequence is ahead of this metadata.
         sequence: u64 = 0, 0..;
         /// The bucket that this cluster has last written a backup to; empty if there is none.
@@ -23,33 +23,33 @@ message! {
         /// The highest number of a backup that this cluster has written to `owned_url`; 0 if there is none.
         newest_backup: u64 = 0, 0..;
         /// The number of the last cut that has begun. Each time that it rises, leaders upload the offsets of groups.
-        begun_cut: u64 = 0, 1..;
+        begun_cut: u64 = 0, 0..;
         /// The last complete cut.
-        cut: Cut = Cut::default(), 1..;
+        cut: Cut = Cut::default(), 0..;
         /// Oldest first.
-        held: Vec<HeldBackup> = Vec::new(), 1..;
+        held: Vec<HeldBackup> = Vec::new(), 0..;
     }
 
     /// A backup with records that a partition has lost, or with those of an operation that was dropped early.
     /// Neither it nor a later backup expires.
     #[derive(Copy, Eq)]
-    pub struct HeldBackup, versions 1..=1, flexible 1 {
-        number: u64 = 0, 1..;
+    pub struct HeldBackup, versions 0..=0, flexible 0 {
+        number: u64 = 0, 0..;
         /// When an upload has replaced those records, or the time of that operation.
-        since: TimestampMs = TimestampMs(0), 1..;
+        since: TimestampMs = TimestampMs(0), 0..;
         /// Zero stands for all dropped operations.
-        topic_id: TopicId = TopicId::ZERO, 1..;
-        partition: PartitionIndex = PartitionIndex(0), 1..;
+        topic_id: TopicId = TopicId::ZERO, 0..;
+        partition: PartitionIndex = PartitionIndex(0), 0..;
     }
 
     /// Offsets of groups that a backup can have: the bucket has every record that was acknowledged before them.
     #[derive(Eq)]
-    pub struct Cut, versions 1..=1, flexible 1 {
-        number: u64 = 0, 1..;
+    pub struct Cut, versions 0..=0, flexible 0 {
+        number: u64 = 0, 0..;
         /// It has all offsets and records that were acknowledged before this time.
-        began_at: TimestampMs = TimestampMs(0), 1..;
+        began_at: TimestampMs = TimestampMs(0), 0..;
         /// The pointer of each partition of the offsets topic.
-        offsets: Vec<RemoteLog> = Vec::new(), 1..;
+        offsets: Vec<RemoteLog> = Vec::new(), 0..;
     }
 }
 

@@ -169,8 +169,7 @@ impl MetadataImage {
     #[must_use]
     pub fn is_backed_up(&self, topic: &TopicImage, fixed: &StaticConfig) -> bool {
         let layers = self.config_layers(None, fixed);
-        self.cluster_version() >= ClusterVersion::UNDO
-            && !topic.is_internal
+        !topic.is_internal
             && !topic.is_tiered()
             && layers.broker_value(REMOTE_URL).is_some()
             && layers.topic_values(&topic.configs).boolean(BACKUP_ENABLE)

@@ -319,13 +319,9 @@ fn left_out(backup: &BackupDescription) -> Vec<String> {
         (!names.is_empty())
             .then(|| format!("{text}: {}{more}", names[..names.len().min(NAMED_MAX)].join(", ")))
     };
-    let excluded = match backup.cut.begun {
-        0 => "before cluster version 8, a backup has no records of topics that are not tiered",
-        _ => "the backup has no records of topics with backup.enable=false",
-    };
     let warnings = [
-        about(excluded, |topic| !topic.is_tiered && !topic.is_backed_up && !topic.is_internal),
-        (backup.cut.begun > 0 && backup.cut.began_at_ms == 0).then(|| {
+        about("the backup has no records of topics with backup.enable=false", |topic| !topic.is_tiered && !topic.is_backed_up && !topic.is_internal),
+        (backup.cut.began_at_ms == 0).then(|| {
             "the backup precedes the first complete upload, so it can lack any records and offsets".to_owned()
         }),
         about(

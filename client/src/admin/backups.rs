@@ -1,6 +1,5 @@
 //! The backups of a varve cluster, and its use of the bucket.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use varve_protocol::error_code::ErrorCode;
@@ -11,13 +10,12 @@ use varve_protocol::messages::manage_backups::{
 use varve_protocol::messages::{
     DescribeTieringRequest, DescribeTieringResponse, ManageBackupsRequest, ManageBackupsResponse,
 };
-use varve_protocol::vocabulary::{Offset, TopicId};
 
+use super::Admin;
 use super::call::{ResponseOutcome, again_or, check, rejected};
-use super::{Admin, OffsetSpec};
+use crate::TopicPartition;
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
-use crate::{IsolationLevel, TopicPartition};
 
 const BACK_UP: &str = "writing a backup";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -211,52 +209,18 @@ impl Admin {
         &self,
         behind: &mut Option<TopicPartition>,
     ) -> Result<(), AdminError> {
-        let ask = |action| self.manage(BACK_UP, BackupSource::default().request(action));
         // The cut must follow the audit, so that it has no object that the audit finds missing.
         let audited = self.audit_bucket().await?;
-        if audited.cut.begun > 0 {
-            let cut = BackupSource { url: None, number: Some(audited.cut.begun + 1) };
-            loop {
-                let status = self.manage(BACK_UP, cut.request(action::CUT)).await?.backup.cut;
-                if status.completed > audited.cut.begun {
-                    return Ok(());
-                }
-                let first = status.pending.first();
-                *behind = first.map(|first| TopicPartition::new(&first.topic, first.partition));
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        }
-        // This cluster version has no cuts. The second request follows the listing, so it covers all ends.
-        let ends = self.uploaded_ends(&audited).await?;
-        let mut present = ask(action::UPLOAD).await?;
+        let cut = BackupSource { url: None, number: Some(audited.cut.begun + 1) };
         loop {
-            *behind = first_behind(&present.backup, &ends);
-            if behind.is_none() && present.is_audited {
+            let status = self.manage(BACK_UP, cut.request(action::CUT)).await?.backup.cut;
+            if status.completed > audited.cut.begun {
                 return Ok(());
             }
+            let first = status.pending.first();
+            *behind = first.map(|first| TopicPartition::new(&first.topic, first.partition));
             tokio::time::sleep(POLL_INTERVAL).await;
-            present = ask(action::PREVIEW).await?;
         }
-    }
-
-    /// The ends of all partitions that are uploaded.
-    async fn uploaded_ends(&self, present: &BackupDescription) -> Result<Ends, AdminError> {
-        let partitions = || {
-            let topics = present.topics.iter().filter(|topic| is_uploaded(topic));
-            topics.flat_map(|topic| {
-                (0..).zip(&topic.partitions).map(move |(index, _)| (topic, index))
-            })
-        };
-        let wanted: Vec<_> = partitions()
-            .map(|(topic, index)| (TopicPartition::new(&topic.name, index), OffsetSpec::Latest))
-            .collect();
-        let listed = self.list_offsets(&wanted, IsolationLevel::ReadUncommitted).await?;
-        partitions()
-            .zip(listed)
-            .map(|((topic, index), (_, offset))| {
-                Ok(((topic.topic_id, index), Offset(offset?.offset)))
-            })
-            .collect()
     }
 
     /// Lets the controller download and check all objects of one partition in `backup`. Returns the damaged
@@ -370,22 +334,4 @@ impl Admin {
         )
         .await
     }
-}
-
-type Ends = BTreeMap<(TopicId, i32), Offset>;
-
-fn is_uploaded(topic: &BackupTopic) -> bool {
-    topic.is_tiered && !topic.is_upload_disabled
-}
-
-fn first_behind(present: &BackupDescription, ends: &Ends) -> Option<TopicPartition> {
-    present.topics.iter().filter(|topic| is_uploaded(topic)).find_map(|topic| {
-        let is_behind = |(index, log): &(i32, &RemoteLog)| {
-            ends.get(&(topic.topic_id, *index)).is_some_and(|end| log.end < *end)
-        };
-        (0..)
-            .zip(&topic.partitions)
-            .find(is_behind)
-            .map(|(index, _)| TopicPartition::new(&topic.name, index))
-    })
 }

@@ -92,7 +92,7 @@ message! {
 
     /// A cut has the offsets of groups, and every record that was acknowledged before they were read.
     pub struct CutStatus, versions 0..=0, flexible 0 {
-        /// The number of the last cut that has begun. 0 if the cluster version has no cuts.
+        /// The number of the last cut that has begun.
         begun: u64 = 0, 0..;
         /// The number of the last complete cut.
         completed: u64 = 0, 0..;

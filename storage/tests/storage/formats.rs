@@ -23,7 +23,7 @@ fn listing(disk: &SimDisk, dir: &str) -> String {
 }
 
 #[test]
-fn the_files_of_version_4_stay_the_same() {
+fn the_files_of_version_9_stay_the_same() {
     let mut fixture = Fixture::with_log(1);
     for round in 0..12 {
         fixture.write(0, 10, 100, Some(7));
@@ -45,5 +45,5 @@ fn the_files_of_version_4_stay_the_same() {
     entries.sync().unwrap();
 
     let found = listing(&fixture.disk, "");
-    assert!(found == include_str!("formats/version-4.txt"), "the files are now:\n{found}");
+    assert!(found == include_str!("formats/version-9.txt"), "the files are now:\n{found}");
 }

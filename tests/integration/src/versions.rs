@@ -1,4 +1,4 @@
-//! Data directories of other releases. `fixtures/create` writes them.
+//! Data directories and buckets of other releases. `fixtures/create` writes them.
 
 use std::path::Path;
 use std::process::Command;
@@ -49,25 +49,23 @@ fn a_directory_of_each_version_is_served_and_keeps_its_version() {
 }
 
 #[test]
-fn a_dry_run_finalizes_nothing() {
-    let folder = unpack(ClusterVersion::FIRST);
-    let broker = BrokerProcess::start(folder.path(), &[]);
-    let finalize = |option| {
-        let mut command = Command::new(binary());
-        command.args([
-            "cluster",
-            "upgrade",
-            "finalize",
-            option,
-            "--brokers",
-            &broker.address().to_string(),
-        ]);
-        run_ok(&mut command, b"", LIMIT)
-    };
-    let first = finalize("--dry-run");
-    assert_eq!(finalize("--dry-run"), first);
-    assert!(!finalize("--yes").contains("no broker supports a higher one"));
-    assert!(finalize("--dry-run").contains("no broker supports a higher one"));
+fn a_bucket_of_each_version_is_restored() {
+    for version in (ClusterVersion::FIRST.0..=ClusterVersion::NEWEST.0).map(ClusterVersion) {
+        let folder = unpack(version);
+        let empty = tempfile::tempdir().unwrap();
+        let broker = BrokerProcess::start(empty.path(), &[]);
+        let varve = |line: &str| {
+            let mut command = Command::new(binary());
+            command.args(line.split(' ')).args(["--brokers", &broker.address().to_string()]);
+            run_ok(&mut command, b"", LIMIT)
+        };
+        varve(&format!("cluster restore --url file://{}/bucket --yes", folder.path().display()));
+        assert_eq!(varve("consume tiered --from-beginning -n 2 -f %v,"), "x,y,");
+        assert_eq!(varve("consume orders --from-beginning -n 4 -f %v,"), "a,b,c,d,");
+        assert_eq!(varve("consume orders -g readers -n 2 -f %v,"), "c,d,");
+        assert!(varve("security user list").contains("ann"));
+        varve("cluster backup verify");
+    }
 }
 
 #[test]

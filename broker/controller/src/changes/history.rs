@@ -11,7 +11,6 @@ use varve_protocol::history::{
     RetentionLimits, Trim,
 };
 use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicId};
 
 use super::purge::{on_broker_erased, on_leader_erased};
@@ -49,9 +48,6 @@ impl Change for AlterHistory {
     type Outcome = Result<(), ErrorCode>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        if planning.image.cluster_version() < ClusterVersion::UNDO {
-            return Err(ChangeError::NeedsVersion(ClusterVersion::UNDO));
-        }
         let Self { broker, edit } = self;
         Ok(match edit {
             HistoryEdit::Trim { actor, topic_id, partitions, drop_reason } => {
@@ -209,8 +205,7 @@ fn trim(
             planning
                 .apply(vec![AdminOperation { is_routine, ..AdminOperation::clone(first) }.into()]);
         }
-        let id = planning.record_as(action, OperationState::Kept, is_routine);
-        id.expect("the cluster version has a history")
+        planning.record_as(action, OperationState::Kept, is_routine)
     };
     hide(planning, topic, &partitions, id);
     planning.limit_operations_of(topic.id);

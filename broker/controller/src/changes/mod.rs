@@ -28,7 +28,7 @@ pub use purge::{
 pub use restore::{Restore, RestoreError, RestoreTopic, check_restore, select_topic};
 pub use security::{
     AlterCredentials, AlterQuotas, AlterRole, CreateAcls, CredentialChange, DeleteAcls,
-    NAME_BYTES_MAX, QuotaChanges, SecurityError, check_security_version, is_user_name,
+    NAME_BYTES_MAX, QuotaChanges, SecurityError, is_user_name,
 };
 pub(crate) use tiering::hold_newest_backup;
 pub use tiering::{

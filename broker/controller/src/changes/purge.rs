@@ -12,7 +12,6 @@ use varve_protocol::history::{
 };
 use varve_protocol::messages::alter_history::PartitionTrim;
 use varve_protocol::messages::purge::{PrefixEnd, PurgeScope};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicId, TopicIdPartition};
 
 use super::undo::RETENTION_SETTINGS;
@@ -83,9 +82,6 @@ impl Change for Purge {
     type Outcome = Result<Purged, PurgeError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        if planning.image.cluster_version() < ClusterVersion::UNDO {
-            return Err(ChangeError::NeedsVersion(ClusterVersion::UNDO));
-        }
         "a purge".clone_into(&mut planning.reason);
         let before = planning.image.clone();
         let outcome = self.purge(planning);

@@ -14,7 +14,6 @@ use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
 use varve_replication::choose_replicas;
 
-use super::tiering::require_version;
 use crate::change::{Change, ChangeError};
 use crate::placement::candidates;
 use crate::plan::{NewTopic, TopicError, partition_record, plan_create_topic};
@@ -100,7 +99,6 @@ impl Change for Restore {
     type Outcome = Result<(), RestoreError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        require_version(planning.image)?;
         if let Err(error) = check_restore(planning.image, &self.source) {
             return Ok(Err(error));
         }
@@ -122,11 +120,9 @@ impl Change for Restore {
         let next = self.source.next_producer_id().saturating_add(skipped);
         let block = ProducerIdBlockRecord { broker: planning.broker, broker_epoch: None, next };
         let mut bucket = self.bucket;
-        if planning.image.cluster_version() >= ClusterVersion::UNDO {
-            let began_at = self.source.bucket().cut.began_at;
-            bucket.begun_cut = 1;
-            bucket.cut = Cut { number: 1, began_at, offsets: self.offsets };
-        }
+        let began_at = self.source.bucket().cut.began_at;
+        bucket.begun_cut = 1;
+        bucket.cut = Cut { number: 1, began_at, offsets: self.offsets };
         planning.apply(vec![block.into(), bucket.into()]);
         Ok(Ok(()))
     }
@@ -269,9 +265,6 @@ impl Change for RestoreTopic {
     type Outcome = Result<(), RestoreError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        if planning.image.cluster_version() < ClusterVersion::UNDO {
-            return Err(ChangeError::NeedsVersion(ClusterVersion::UNDO));
-        }
         let mut records = match self.plan_creation(planning) {
             Ok(records) => records,
             Err(error) => return Ok(Err(error)),

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use varve_metadata::User;
 use varve_metadata::record::{AclRecord, QuotaRecord, RoleMemberRecord, SecretRecord};
-use varve_metadata::{MetadataImage, User};
 use varve_protocol::acl::{
     ADMINISTRATORS, ANONYMOUS, Acl, AclFilter, CLUSTER_NAME, ResourceType, USER_PREFIX, WILDCARD,
 };
@@ -12,7 +12,6 @@ use varve_protocol::codec::Secret;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::{Action, QuotaChange};
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::scram::{Credential, ITERATIONS, ScramMechanism};
 
 use crate::change::{Change, ChangeError, check_item_count};
@@ -56,27 +55,13 @@ impl SecurityError {
     }
 }
 
-/// Checks that the cluster can store users, roles, ACLs and quotas.
-///
-/// # Errors
-/// [`ChangeError::NeedsVersion`].
-pub fn check_security_version(image: &MetadataImage) -> Result<(), ChangeError> {
-    let needed = ClusterVersion::SECURITY;
-    if image.cluster_version() < needed { Err(ChangeError::NeedsVersion(needed)) } else { Ok(()) }
-}
-
 fn plan_each<T, O>(
     planning: &mut Planning<'_>,
     items: Vec<T>,
     plan: impl Fn(&mut Planning<'_>, T) -> O,
 ) -> Result<Vec<O>, ChangeError> {
-    check_request(planning.image, items.len())?;
+    check_item_count(planning.image, items.len())?;
     Ok(items.into_iter().map(|item| plan(planning, item)).collect())
-}
-
-fn check_request(image: &MetadataImage, item_count: usize) -> Result<(), ChangeError> {
-    check_security_version(image)?;
-    check_item_count(image, item_count)
 }
 
 fn require(condition: bool, error: SecurityError) -> Result<(), SecurityError> {
@@ -101,7 +86,7 @@ impl Change for CreateAcls {
     type Outcome = Vec<Result<(), SecurityError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        check_request(planning.image, self.0.len())?;
+        check_item_count(planning.image, self.0.len())?;
         Ok(self.plan_unlimited(planning))
     }
 }
@@ -148,7 +133,7 @@ impl Change for DeleteAcls {
         if self.0.len() > filters_max {
             return Err(ChangeError::TooManyItems(filters_max));
         }
-        check_request(planning.image, self.0.len())?;
+        check_item_count(planning.image, self.0.len())?;
         let mut found = BTreeSet::new();
         let mut matching = |filter: &AclFilter| {
             let all = planning.image.security().acls.iter();
@@ -250,7 +235,6 @@ impl Change for AlterRole {
     type Outcome = Result<(), SecurityError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        check_security_version(planning.image)?;
         check_item_count(planning.image, self.added.len() + self.removed.len())?;
         Ok(self.plan_members(planning))
     }
@@ -297,7 +281,7 @@ impl Change for AlterQuotas {
     type Outcome = Vec<Result<(), SecurityError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        check_request(planning.image, self.entities.len())?;
+        check_item_count(planning.image, self.entities.len())?;
         Ok(self.plan_unlimited(planning))
     }
 }

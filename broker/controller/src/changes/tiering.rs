@@ -14,7 +14,6 @@ use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::Trim;
 use varve_protocol::messages::commit_remote_logs::{RemoteCommit, RemoteLog};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, Offset, TimestampMs, TopicId, TopicIdPartition,
 };
@@ -40,7 +39,6 @@ impl Change for CommitRemoteLogs {
     type Outcome = Vec<Result<(), ErrorCode>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        require_version(planning.image)?;
         planning.reason = "the leader has moved pointers into the bucket".to_owned();
         let commit = |commit: &RemoteCommit| {
             let (old, log) = self.check(planning.image, planning.fixed(), commit)?;
@@ -179,7 +177,6 @@ impl Change for SetLostOffsets {
     type Outcome = ();
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
-        require_version(planning.image)?;
         let old = planning.image.partition(&self.name).map(|partition| partition.remote);
         if let Some(old) = old.filter(|log| log.replaced_at == self.replaced_at) {
             let known = old.lost();
@@ -235,8 +232,7 @@ impl Change for BeginBackup {
 /// The image for a backup. Garbage is defined by the pointers in backups, so the objects of the cut stay.
 fn with_offsets_of_cut(image: &MetadataImage) -> MetadataImage {
     let mut stored = image.clone();
-    let has_cuts = image.bucket().begun_cut > 0;
-    let Some(topic) = image.topic(CONSUMER_OFFSETS).filter(|_| has_cuts) else { return stored };
+    let Some(topic) = image.topic(CONSUMER_OFFSETS) else { return stored };
     if sabotage::is_on(Sabotage::BackUpOffsetsBeforeRecords) {
         return stored;
     }
@@ -273,10 +269,10 @@ fn without_later_trims(mut image: MetadataImage) -> MetadataImage {
     image
 }
 
-/// The state of the bucket. A cluster that has just been upgraded keeps its uploaded offsets until its first cut is complete.
+/// The state of the bucket. The offsets that it has before any cut stand for the first one.
 fn bucket_with_cut(image: &MetadataImage) -> BucketRecord {
     let bucket = image.bucket().clone();
-    if bucket.begun_cut > 0 || image.cluster_version() < ClusterVersion::UNDO {
+    if bucket.begun_cut > 0 {
         return bucket;
     }
     BucketRecord {
@@ -298,9 +294,6 @@ impl Change for BeginCut {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<MetadataImage, ChangeError> {
         require_bucket(planning, &self.url)?;
-        if planning.image.cluster_version() < ClusterVersion::UNDO {
-            return Err(ChangeError::NeedsVersion(ClusterVersion::UNDO));
-        }
         let bucket = bucket_with_cut(planning.image);
         planning.reason = "a cut is due".to_owned();
         planning.apply(vec![BucketRecord { begun_cut: bucket.begun_cut + 1, ..bucket }.into()]);
@@ -368,7 +361,6 @@ impl Change for RequestUploads {
     type Outcome = MetadataImage;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<MetadataImage, ChangeError> {
-        require_version(planning.image)?;
         let bucket = planning.image.bucket().clone();
         planning.apply(vec![
             BucketRecord { upload_requests: bucket.upload_requests + 1, ..bucket }.into(),
@@ -392,15 +384,7 @@ fn plan_copy_of_offsets(image: &MetadataImage) -> Vec<MetadataRecord> {
 
 /// Rejects a change for a bucket that is no longer configured. The backup task notices a new URL only after a delay.
 fn require_bucket(planning: &Planning<'_>, url: &str) -> Result<(), ChangeError> {
-    require_version(planning.image)?;
     let layers = planning.image.config_layers(None, planning.fixed());
     let is_current = layers.broker_value(REMOTE_URL).is_some_and(|(value, _)| value == url);
     is_current.then_some(()).ok_or(ChangeError::Outdated)
-}
-
-pub(super) fn require_version(image: &MetadataImage) -> Result<(), ChangeError> {
-    match image.cluster_version() >= ClusterVersion::TIERING {
-        true => Ok(()),
-        false => Err(ChangeError::NeedsVersion(ClusterVersion::TIERING)),
-    }
 }

@@ -14,13 +14,12 @@ use varve_metadata::{
     TopicImage, check_topic_name,
 };
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::broker_state::plan_maintenance;
 use super::partition_changes::apply_topic_rules;
 use super::pointers::{plan_backup_pointers, plan_empty_pointers, plan_end_of_tiering};
-use super::protection::{SAFEGUARDS, check_enforceable, check_protection};
+use super::protection::{SAFEGUARDS, check_protection};
 use super::topics::{CLEANUP_POLICY, COMPACT};
 
 const GROUP_NAME_BYTES_MAX: usize = 1_024;
@@ -95,11 +94,6 @@ pub enum ConfigError {
     /// The setting applies only when an internal topic is created.
     #[error("{0} cannot change: the topic already exists with {1} partition(s).")]
     FixedPartitionCount(String, i32),
-    /// The cluster version has no settings of groups.
-    #[error(
-        "This setting needs cluster version {0}. Upgrade all brokers, and run varve cluster upgrade finalize."
-    )]
-    NeedsVersion(ClusterVersion),
     #[error("A group with settings needs a name of 1 to {GROUP_NAME_BYTES_MAX} bytes.")]
     InvalidGroupName,
     #[error(
@@ -144,7 +138,6 @@ impl ConfigError {
             | Self::PolicyInUse(_)
             | Self::FixedPartitionCount(..)
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
-            Self::NeedsVersion(_) => ErrorCode::UnsupportedVersion,
             Self::CompactionAfterTiering => ErrorCode::InvalidConfig,
             Self::Protected { .. } => ErrorCode::PolicyViolation,
             Self::Rejected(error) => error.code(),
@@ -182,11 +175,10 @@ pub fn plan_config_change(
             if !topic.is_internal {
                 image.check_setting_room(&topic.configs, &changes)?;
             }
-            check_enforceable(image, &changes)?;
             check_policy(topic, &changes, &layers)?;
             let is_switched = changes.iter().any(|(name, _)| name == REMOTE_ENABLE);
             if is_switched && topic.is_tiered() {
-                effects.extend(plan_end_of_tiering(image, topic));
+                effects.extend(plan_end_of_tiering(topic));
             } else if is_switched
                 && topic.configs.contains_key(DELETE_ON_DISABLE)
                 && edits.iter().all(|edit| edit.name != DELETE_ON_DISABLE)
@@ -234,18 +226,12 @@ fn plan_group_change(
     group: &str,
     change: &ConfigChange,
 ) -> Result<Vec<MetadataRecord>, ConfigError> {
-    if image.cluster_version() < ClusterVersion::GROUPS {
-        return Err(ConfigError::NeedsVersion(ClusterVersion::GROUPS));
-    }
     if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
         return Err(ConfigError::InvalidGroupName);
     }
     let current = image.group_values(group).overrides;
     let changes = alter_group_configs(current, &edits_of(&change.edits, current))?;
-    // The records of earlier cluster versions have no owner.
-    let owner =
-        if image.cluster_version() < ClusterVersion::TIERING { "" } else { change.owner.as_str() };
-    let owner = &owner[..owner.floor_char_boundary(OWNER_BYTES_MAX)];
+    let owner = &change.owner[..change.owner.floor_char_boundary(OWNER_BYTES_MAX)];
     image.check_group_setting_room(group, owner, &changes)?;
     let record = |(name, value)| {
         GroupConfigRecord { group: group.to_owned(), name, value, owner: owner.to_owned() }.into()
@@ -310,9 +296,6 @@ fn plan_other_bucket(
     if !changes.iter().any(|(name, _)| name == REMOTE_URL) {
         return Ok(Vec::new());
     }
-    if image.cluster_version() < ClusterVersion::TIERING {
-        return Err(ConfigError::NeedsVersion(ClusterVersion::TIERING));
-    }
     let old = image.bucket();
     let mut records = vec![
         BucketRecord {
@@ -337,10 +320,8 @@ fn plan_other_bucket(
             records
                 .push(ConfigRecord { target, name: REMOTE_ENABLE.to_owned(), value: None }.into());
         }
-        let may_be_uploaded =
-            !old.owned_url.is_empty() && image.cluster_version() >= ClusterVersion::UNDO;
-        if topic.is_tiered() || may_be_uploaded {
-            records.extend(plan_empty_pointers(image, topic));
+        if topic.is_tiered() || !old.owned_url.is_empty() {
+            records.extend(plan_empty_pointers(topic));
         }
     }
     Ok(records)

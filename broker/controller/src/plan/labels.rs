@@ -117,7 +117,7 @@ fn plan_pointers(image: &MetadataImage, label: &Label) -> Vec<MetadataRecord> {
             partition: PartitionIndex(index),
             log: match is_tiered || partition.remote.is_backup {
                 true => partition.remote,
-                false => super::pointers::emptied(image, partition.remote),
+                false => super::pointers::emptied(partition.remote),
             },
         }
         .into()

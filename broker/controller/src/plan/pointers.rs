@@ -4,7 +4,6 @@ use varve_metadata::record::{MetadataRecord, RemoteLogRecord};
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
-use varve_protocol::release::ClusterVersion;
 
 use super::topics::COMPACT;
 
@@ -19,7 +18,7 @@ pub(crate) fn plan_backup_pointers(
         let is_backed_up = image.is_backed_up(topic, fixed);
         let is_marked = is_backed_up && layers.topic_values(&topic.configs).has_policy(COMPACT);
         change_pointers(topic, |log| match log.is_backup {
-            true if !is_backed_up => emptied(image, log),
+            true if !is_backed_up => emptied(log),
             false if is_marked && !log.has_records() => {
                 RemoteLog { is_copy: true, is_backup: true, ..log }
             }
@@ -31,29 +30,21 @@ pub(crate) fn plan_backup_pointers(
 
 /// The uploaded records of a topic that is no longer tiered become its backup. Each leader then
 /// removes those that its disk lacks (KIP-950).
-pub(super) fn plan_end_of_tiering(
-    image: &MetadataImage,
-    topic: &TopicImage,
-) -> Vec<MetadataRecord> {
-    let has_backups = image.cluster_version() >= ClusterVersion::UNDO && !topic.is_internal;
-    change_pointers(topic, |log| match has_backups && log.has_records() {
+pub(super) fn plan_end_of_tiering(topic: &TopicImage) -> Vec<MetadataRecord> {
+    change_pointers(topic, |log| match !topic.is_internal && log.has_records() {
         true => RemoteLog { is_copy: true, is_backup: true, ..log },
-        false => emptied(image, log),
+        false => emptied(log),
     })
 }
 
-pub(super) fn plan_empty_pointers(
-    image: &MetadataImage,
-    topic: &TopicImage,
-) -> Vec<MetadataRecord> {
-    change_pointers(topic, |log| emptied(image, log))
+pub(super) fn plan_empty_pointers(topic: &TopicImage) -> Vec<MetadataRecord> {
+    change_pointers(topic, emptied)
 }
 
 /// The next version of a pointer, without records. That version rejects running uploads.
-pub(super) fn emptied(image: &MetadataImage, log: RemoteLog) -> RemoteLog {
+pub(super) fn emptied(log: RemoteLog) -> RemoteLog {
     let manifest = ObjectId { version: log.manifest.version + 1, nonce: 0 };
-    let has_only_copies = log.has_only_copies
-        || (log.manifest.version == 0 && image.cluster_version() >= ClusterVersion::UNDO);
+    let has_only_copies = log.has_only_copies || log.manifest.version == 0;
     RemoteLog { manifest, has_only_copies, ..RemoteLog::default() }.starting_at(log.log_start)
 }
 

@@ -2,11 +2,10 @@
 
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::{
-    AlterError, BACKUP_ENABLE, DELETION_PROTECTION, READ_ONLY, REMOTE_COPY_DISABLE, REMOTE_ENABLE,
+    BACKUP_ENABLE, DELETION_PROTECTION, READ_ONLY, REMOTE_COPY_DISABLE, REMOTE_ENABLE,
     StaticConfig, TopicValues, UNDO_RETENTION,
 };
 use varve_metadata::{MetadataImage, TopicImage};
-use varve_protocol::release::ClusterVersion;
 
 use super::configs::{ConfigError, ConfigResource};
 use super::topics::{CLEANUP_POLICY, COMPACT};
@@ -19,22 +18,6 @@ const LIMITS: [(&str, [&str; 2]); 2] = [
 
 /// A request that replaces all settings leaves these unless it names them, because Kafka's tools do not know them.
 pub(super) const SAFEGUARDS: [&str; 2] = [DELETION_PROTECTION, READ_ONLY];
-
-/// Rejects both settings while a broker of an older release could ignore them.
-pub(super) fn check_enforceable(
-    image: &MetadataImage,
-    changes: &[(String, Option<String>)],
-) -> Result<(), AlterError> {
-    let is_new = |(name, value): &&(String, Option<String>)| {
-        value.is_some() && SAFEGUARDS.contains(&name.as_str())
-    };
-    match changes.iter().find(is_new) {
-        Some((name, _)) if image.cluster_version() < ClusterVersion::UNDO => {
-            Err(AlterError::NeedsVersion(name.clone(), ClusterVersion::UNDO))
-        }
-        _ => Ok(()),
-    }
-}
 
 /// Rejects `records`, which change the settings of `resource`, if a protected topic would keep fewer
 /// records on any broker. The protection before the change counts, so lifting it is a step of its own.

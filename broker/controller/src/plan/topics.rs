@@ -13,7 +13,6 @@ use varve_replication::choose_replicas;
 
 use super::super::placement::candidates;
 use super::error::{DrainedBroker, TopicError};
-use super::protection::check_enforceable;
 use super::{PlanSettings, partition_record};
 
 pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -228,7 +227,6 @@ fn check_configs(
     let layers = image.config_layers(None, &settings.fixed);
     let changes = alter_topic_configs(&ConfigMap::new(), &edits, &layers);
     let changes = changes.map_err(TopicError::Config)?;
-    check_enforceable(image, &changes).map_err(TopicError::Config)?;
     Ok(changes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
 }
 

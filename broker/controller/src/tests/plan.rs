@@ -1,10 +1,9 @@
 //! The controller's decisions, by tables. Codes and messages are those of Apache Kafka 4.3.
 
 use varve_metadata::MetadataImage;
-use varve_metadata::record::{ClusterVersionRecord, ConfigRecord, ConfigTarget};
+use varve_metadata::record::{ConfigRecord, ConfigTarget};
 use varve_metadata::topic_config::{AlterOperation, ConfigEdit, StaticConfig};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, ProducerId, TopicId};
 
 use super::{apply, image_with, registration};
@@ -167,17 +166,6 @@ fn invalid_topic_configurations() {
         "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with \
          remote log storage. Set remote.storage.url for the cluster first.",
     );
-}
-
-#[test]
-fn settings_that_older_brokers_ignore_need_the_cluster_version() {
-    let mut image = image_with(3, &[]);
-    apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::TIERING }.into()]);
-    for name in ["read.only", "deletion.protection"] {
-        let request = configured(name, Some("true"));
-        let planned = plan_create_topic(&image, &PlanSettings::default(), &request, TopicId(1));
-        assert_eq!(planned.unwrap_err().code(), ErrorCode::UnsupportedVersion, "{name}");
-    }
 }
 
 #[test]
@@ -427,7 +415,6 @@ fn the_size_of_all_settings_is_limited() {
     const KEY: &str = "leader.replication.throttled.replicas";
     let mut image = image_with(1, &[]);
     let long = vec!["1000000000:1000000000"; 1_480].join(",");
-    apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::GROUPS }.into()]);
     let create = |image: &_, name: &str, value: &str, id| {
         let request = NewTopic { name: name.to_owned(), ..configured(KEY, Some(value)) };
         plan_create_topic(image, &PlanSettings::default(), &request, TopicId(id))
@@ -484,7 +471,6 @@ fn one_user_leaves_room_for_the_group_settings_of_others() {
         true
     }
     let mut image = image_with(1, &[]);
-    apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::NEWEST }.into()]);
     let count = (0..20_000)
         .take_while(|group| alter(&mut image, "User:a", *group, AlterOperation::Set))
         .count();
@@ -710,7 +696,6 @@ fn labels_rebuild_a_restored_topic_and_not_the_one_that_it_has_replaced() {
     use crate::plan::{Label, Survivor, plan_recovery};
 
     let mut image = image_with(1, &[("restored", 1), ("replaced", 1)]);
-    apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::UNDO }.into()]);
     let hide = |id| [HideTopicRecord { id: TopicId(id), operation: OperationId(1) }.into()];
     let label = |image: &MetadataImage, id, metadata_index| {
         let broker = image.broker(BrokerId(1)).unwrap();

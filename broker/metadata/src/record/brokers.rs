@@ -32,7 +32,7 @@ impl RecordKind for BrokerImage {
 message! {
     /// The state of a registered broker has changed. Fields that are `None` stay the same.
     #[derive(Copy, Eq)]
-    pub struct BrokerChangeRecord, versions 0..=1, flexible NEVER {
+    pub struct BrokerChangeRecord, versions 0..=0, flexible NEVER {
         id: BrokerId = BrokerId(-1), 0..;
         /// The epoch of its current registration.
         epoch: BrokerEpoch = BrokerEpoch(0), 0..;
@@ -42,13 +42,13 @@ message! {
         /// Whether it is in maintenance.
         in_maintenance: Option<bool> = None, 0..;
         /// Whether a failed disk causes the shutdown. Only the event has it, not the image.
-        has_failed_disk: bool = false, 1..;
+        has_failed_disk: bool = false, 0..;
     }
 }
 
 impl RecordKind for BrokerChangeRecord {
     const KIND: i16 = 10;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST, ClusterVersion::TIERING];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { id, epoch, is_fenced, in_controlled_shutdown, in_maintenance, .. } = *self;

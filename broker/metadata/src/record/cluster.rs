@@ -103,16 +103,16 @@ impl RecordKind for ProducerIdBlockRecord {
 message! {
     /// When, why and for whom the controller planned the other records of an entry. It changes nothing.
     #[derive(Eq)]
-    pub struct CauseRecord, versions 0..=1, flexible NEVER {
+    pub struct CauseRecord, versions 0..=0, flexible NEVER {
         time: TimestampMs = TimestampMs(0), 0..;
         reason: String = String::new(), 0..;
-        actor: Actor = Actor::default(), 1..;
+        actor: Actor = Actor::default(), 0..;
     }
 }
 
 impl RecordKind for CauseRecord {
     const KIND: i16 = 14;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST, ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, _: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         Ok(())
@@ -149,7 +149,7 @@ message! {
 
 impl RecordKind for SessionTimeoutRecord {
     const KIND: i16 = 28;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::TIERING];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         image.session_timeout_ms = Some(self.timeout_ms);

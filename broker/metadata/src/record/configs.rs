@@ -59,13 +59,13 @@ message! {
 
     /// One setting of a group.
     #[derive(Eq)]
-    pub struct GroupConfigRecord, versions 0..=1, flexible NEVER {
+    pub struct GroupConfigRecord, versions 0..=0, flexible NEVER {
         group: String = String::new(), 0..;
         name: String = String::new(), 0..;
         /// The value; none removes it.
         value: Option<String> = None, 0..;
         /// The user or address that all settings of the group are now charged to. Empty if unknown.
-        owner: String = String::new(), 1..;
+        owner: String = String::new(), 0..;
     }
 }
 
@@ -106,7 +106,7 @@ impl RecordKind for ConfigRecord {
 
 impl RecordKind for GroupConfigRecord {
     const KIND: i16 = 25;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::GROUPS, ClusterVersion::TIERING];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         image.group_settings.apply(self);

@@ -64,7 +64,7 @@ message! {
 /// Adds an operation, or replaces the one with its ID.
 impl RecordKind for AdminOperation {
     const KIND: i16 = 40;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         image.history.insert(self.clone());
@@ -74,7 +74,7 @@ impl RecordKind for AdminOperation {
 
 impl RecordKind for HideTopicRecord {
     const KIND: i16 = 41;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let topic = image.hide_topic(self.id, self.operation)?;
@@ -85,7 +85,7 @@ impl RecordKind for HideTopicRecord {
 
 impl RecordKind for RestoreTopicRecord {
     const KIND: i16 = 42;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         image.restore_topic(self.id, &self.name)?;
@@ -99,7 +99,7 @@ impl RecordKind for RestoreTopicRecord {
 
 impl RecordKind for TrimRecord {
     const KIND: i16 = 43;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let name = TopicIdPartition { topic_id: self.topic_id, partition: self.partition };
@@ -118,7 +118,7 @@ impl RecordKind for TrimRecord {
 
 impl RecordKind for FormerRetentionRecord {
     const KIND: i16 = 44;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { topic_id, operation, limits } = *self;
@@ -131,7 +131,7 @@ impl RecordKind for FormerRetentionRecord {
 
 impl RecordKind for ReleaseRecord {
     const KIND: i16 = 45;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { topic_id, operation } = *self;
@@ -156,7 +156,7 @@ impl RecordKind for ReleaseRecord {
 
 impl RecordKind for HistoryRecord {
     const KIND: i16 = 46;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         let history = &mut image.history;
@@ -171,7 +171,7 @@ impl RecordKind for HistoryRecord {
 /// Replaces the erasure of its topic.
 impl RecordKind for Erasure {
     const KIND: i16 = 47;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         let erasures = &mut image.history.erasures;

@@ -14,7 +14,7 @@ use crate::topic_image::PartitionImage;
 
 message! {
     #[derive(Eq)]
-    pub struct PartitionRecord, versions 0..=1, flexible NEVER {
+    pub struct PartitionRecord, versions 0..=0, flexible NEVER {
         topic_id: TopicId = TopicId::ZERO, 0..;
         /// Its number, the next one of the topic.
         partition: PartitionIndex = PartitionIndex(0), 0..;
@@ -38,15 +38,15 @@ message! {
         /// Whether a user has chosen the replicas.
         is_pinned: bool = false, 0..;
         /// See [`PartitionImage::chosen_replicas`].
-        chosen_replicas: Vec<BrokerId> = Vec::new(), 1..;
+        chosen_replicas: Vec<BrokerId> = Vec::new(), 0..;
         /// See [`PartitionImage::is_handover_due`].
-        is_handover_due: bool = false, 1..;
+        is_handover_due: bool = false, 0..;
     }
 }
 
 impl RecordKind for PartitionRecord {
     const KIND: i16 = 4;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST; 2];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let name = TopicIdPartition { topic_id: self.topic_id, partition: self.partition };
@@ -80,7 +80,7 @@ impl RecordKind for PartitionRecord {
 message! {
     /// A partition has changed. Fields that are `None` stay the same.
     #[derive(Eq)]
-    pub struct PartitionChangeRecord, versions 0..=1, flexible NEVER {
+    pub struct PartitionChangeRecord, versions 0..=0, flexible NEVER {
         topic_id: TopicId = TopicId::ZERO, 0..;
         partition: PartitionIndex = PartitionIndex(0), 0..;
         /// The new leader, which also starts a new leader epoch; `Some(None)` for no leader.
@@ -99,9 +99,9 @@ message! {
         /// Whether a user has chosen the replicas.
         is_pinned: Option<bool> = None, 0..;
         /// See [`PartitionImage::chosen_replicas`].
-        chosen_replicas: Option<Vec<BrokerId>> = None, 1..;
+        chosen_replicas: Option<Vec<BrokerId>> = None, 0..;
         /// See [`PartitionImage::is_handover_due`].
-        is_handover_due: Option<bool> = None, 1..;
+        is_handover_due: Option<bool> = None, 0..;
     }
 }
 
@@ -121,7 +121,7 @@ impl PartitionChangeRecord {
 
 impl RecordKind for PartitionChangeRecord {
     const KIND: i16 = 5;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST; 2];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let name = TopicIdPartition { topic_id: self.topic_id, partition: self.partition };

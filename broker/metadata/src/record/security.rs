@@ -46,7 +46,7 @@ message! {
 
 impl RecordKind for AclRecord {
     const KIND: i16 = 20;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::SECURITY];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         Arc::make_mut(&mut image.security.acls).set(&self.acl, self.is_present);
@@ -56,7 +56,7 @@ impl RecordKind for AclRecord {
 
 impl RecordKind for User {
     const KIND: i16 = 21;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::SECURITY];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         let users = Arc::make_mut(&mut image.security.users);
@@ -70,7 +70,7 @@ impl RecordKind for User {
 
 impl RecordKind for RoleMemberRecord {
     const KIND: i16 = 22;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::SECURITY];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         // Leaving a role can end a denial.
@@ -90,7 +90,7 @@ impl RecordKind for RoleMemberRecord {
 
 impl RecordKind for QuotaRecord {
     const KIND: i16 = 23;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::SECURITY];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         let quotas = Arc::make_mut(&mut image.security.quotas);
@@ -105,7 +105,7 @@ impl RecordKind for QuotaRecord {
 
 impl RecordKind for SecretRecord {
     const KIND: i16 = 24;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::SECURITY];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         image.security.secret = self.secret.clone();

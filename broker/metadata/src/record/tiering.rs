@@ -13,7 +13,7 @@ use crate::image::{ApplyError, MetadataImage};
 message! {
     /// The pointer of a partition into the bucket has moved.
     #[derive(Copy, Eq)]
-    pub struct RemoteLogRecord, versions 0..=1, flexible 1 {
+    pub struct RemoteLogRecord, versions 0..=0, flexible 0 {
         topic_id: TopicId = TopicId::ZERO, 0..;
         partition: PartitionIndex = PartitionIndex(0), 0..;
         log: RemoteLog = RemoteLog::default(), 0..;
@@ -22,7 +22,7 @@ message! {
 
 impl RecordKind for RemoteLogRecord {
     const KIND: i16 = 26;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::TIERING, ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let name = TopicIdPartition { topic_id: self.topic_id, partition: self.partition };
@@ -37,7 +37,7 @@ impl RecordKind for RemoteLogRecord {
 
 impl RecordKind for BucketRecord {
     const KIND: i16 = 27;
-    const SINCE: &[ClusterVersion] = &[ClusterVersion::TIERING, ClusterVersion::UNDO];
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         image.bucket = self.clone();

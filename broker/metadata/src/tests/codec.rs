@@ -27,7 +27,7 @@ fn encode_batch(records: &[MetadataRecord]) -> Result<bytes::Bytes, EncodeError>
 fn the_bytes_of_a_batch_stay_what_they_are() {
     let bytes = encode_batch(&[RemoveTopicRecord { id: TopicId(0x0102) }.into()]).unwrap();
     assert_eq!(batch_version(&bytes), Some(ClusterVersion::FIRST));
-    let mut expected = vec![0, 4, 0, 0, 0, 1];
+    let mut expected = vec![0, 9, 0, 0, 0, 1];
     expected.extend_from_slice(&[0, 6, 0, 0, 0, 0, 0, 16]);
     expected.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2]);
     assert_eq!(bytes, expected);
@@ -101,7 +101,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             is_handover_due: true,
         },
         &format!(
-            "0004 0001 {topic} 00000002 00000002 00000001 00000002 \
+            "0004 0000 {topic} 00000002 00000002 00000001 00000002 \
              00000001 00000001 ff 00000007 00000008 \
              00000001 00000002 00000001 00000003 00000001 00000004 01 00000006 ff 01 00000001 00000004 01"
         ),
@@ -125,7 +125,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             is_handover_due: Some(false),
         },
         &format!(
-            "0005 0001 {topic} 00000002 01 01 00000001 00000001 00000001 \
+            "0005 0000 {topic} 00000002 01 01 00000001 00000001 00000001 \
              00000001 00000002 00000001 00000002 00000001 00000003 00000001 00000004 \
              01 00000006 01 01 00000005 0000000000000009 01 00 00000000 01 00"
         ),
@@ -157,7 +157,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             in_maintenance: Some(false),
             has_failed_disk: false,
         },
-        "000a 0000 00000001 0000000000000002 01 01 ff 01 00",
+        "000a 0000 00000001 0000000000000002 01 01 ff 01 00 00",
     );
     check(
         EjectionRecord {
@@ -169,7 +169,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
     );
     check(
         CauseRecord { actor: Default::default(), time: TimestampMs(9), reason: "r".to_owned() },
-        "000e 0000 0000000000000009 0001 72",
+        "000e 0000 0000000000000009 0001 72 0000 0000",
     );
     check(ClusterVersionRecord { version: ClusterVersion(5) }, "000f 0000 0005");
     check(
@@ -194,7 +194,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
 
 #[test]
 fn an_unknown_record_is_rejected() {
-    let error = decode_batch(&[0, 4, 0, 0, 0, 1, 0, 200, 0, 0, 0, 0, 0, 0]).unwrap_err();
+    let error = decode_batch(&[0, 9, 0, 0, 0, 1, 0, 200, 0, 0, 0, 0, 0, 0]).unwrap_err();
     assert_eq!(error, DecodeError::UnknownRecord { kind: 200, version: 0 });
 }
 

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::release::ClusterVersion;
 
 use super::ConfigMap;
 use super::broker::broker_config;
@@ -124,11 +123,6 @@ pub enum AlterError {
         GROUP_SETTING_BYTES_MAX >> 20
     )]
     NoRoomForGroup,
-    /// Brokers of an older release would ignore the setting.
-    #[error(
-        "{0} needs cluster version {1}. Upgrade all brokers, and run varve cluster upgrade finalize."
-    )]
-    NeedsVersion(String, ClusterVersion),
     /// Two values conflict with each other.
     #[error("conflict topic config setting {0}")]
     Conflict(String),
@@ -172,7 +166,6 @@ impl AlterError {
             | Self::UnknownBrokerConfig(_)
             | Self::ReadOnly(_) => ErrorCode::InvalidRequest,
             Self::NoRoom | Self::NoRoomForGroup => ErrorCode::PolicyViolation,
-            Self::NeedsVersion(..) => ErrorCode::UnsupportedVersion,
             Self::NotAList { .. }
             | Self::UnknownTopicConfig(_)
             | Self::UnknownGroupConfig(_)

@@ -272,9 +272,6 @@ impl Dispatcher {
         match route.handled_by {
             HandledBy::AnyBroker => false,
             HandledBy::Controller => !metadata.is_controller(),
-            HandledBy::ControllerFrom(version) => {
-                !metadata.is_controller() && metadata.load().cluster_version() >= version
-            }
             HandledBy::ControllerIfKnown => {
                 !metadata.is_controller() && metadata.controller().is_some()
             }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::wire::Request;
 
 use super::context::RequestContext;
@@ -34,9 +33,6 @@ pub(crate) enum HandledBy {
     /// The controller, because the request changes the metadata (KIP-590). The request waits for an
     /// election.
     Controller,
-    /// Like `Controller`, from this cluster version on. Until then the controller may not know the
-    /// request, and each broker rejects it.
-    ControllerFrom(ClusterVersion),
     /// The controller, if one is known and responds soon. For requests that only read.
     ControllerIfKnown,
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use varve_controller::check_security_version;
 use varve_protocol::acl::ADMINISTRATORS;
 use varve_protocol::codec::Secret;
 use varve_protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
@@ -31,7 +30,7 @@ pub(super) async fn ensure_administrator(broker: Arc<Broker>) {
         {
             return;
         }
-        if check_security_version(&image).is_ok() && create(&broker, password).await.is_some() {
+        if !image.cluster_id().is_empty() && create(&broker, password).await.is_some() {
             return tracing::info!(
                 user = ADMIN,
                 "set the password of the administrator from security.admin_password_file"

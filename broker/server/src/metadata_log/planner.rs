@@ -167,10 +167,7 @@ impl Planner {
             };
             let Some(change) = change.plan(&mut planning) else { continue };
             planning.limit_history();
-            let Planning { mut records, reason, mut actor, now, membership, .. } = planning;
-            if image.cluster_version() < ClusterVersion::UNDO {
-                actor = Actor::default();
-            }
+            let Planning { mut records, reason, actor, now, membership, .. } = planning;
             if !records.is_empty() {
                 records.insert(0, CauseRecord { time: now, reason, actor }.into());
             }

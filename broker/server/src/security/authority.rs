@@ -159,9 +159,6 @@ impl Security {
             () if self.configured_mode.is_none() => {
                 (self.acl_mode() != AclMode::Off).then_some(SetupRisk::NoLogin)
             }
-            () if varve_controller::check_security_version(&image).is_err() => {
-                Some(SetupRisk::AclsNeedUpgrade)
-            }
             () if self.configured_mode == Some(AclMode::Report) => {
                 Some(SetupRisk::AclsOnlyReported)
             }
@@ -258,8 +255,8 @@ impl Security {
         let verified = provider.verify(token).await.map_err(|error| Refusal::new("", error))?;
         let user = verified.user;
         let image = self.metadata.load();
-        if let Err(error) = varve_controller::check_security_version(&image) {
-            return Err(Refusal::new(&user, error));
+        if image.cluster_id().is_empty() {
+            return Err(Refusal::new(&user, "the broker does not know the cluster's users yet"));
         }
         // Users of a provider can often choose their names.
         let security = image.security();

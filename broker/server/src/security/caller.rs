@@ -11,7 +11,6 @@ use varve_protocol::history::Actor;
 use varve_protocol::messages::ForwardRequest;
 use varve_protocol::messages::describe_activity::IncidentKind;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
-use varve_protocol::release::ClusterVersion;
 use varve_runtime::clock;
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -158,11 +157,9 @@ impl Caller {
         }
     }
 
-    /// `None` if no ACL applies to this caller. A cluster that cannot store ACLs yet has none.
-    pub(super) fn requester<'a>(&'a self, image: &MetadataImage) -> Option<Requester<'a>> {
-        let is_old =
-            image.cluster_version() < ClusterVersion::SECURITY && !image.cluster_id().is_empty();
-        if self.mode() == AclMode::Off || self.principal == Principal::Broker || is_old {
+    /// `None` if no ACL applies to this caller.
+    pub(super) fn requester(&self) -> Option<Requester<'_>> {
+        if self.mode() == AclMode::Off || self.principal == Principal::Broker {
             return None;
         }
         let principal = self.principal.as_str();
@@ -189,7 +186,7 @@ impl Caller {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Decision<'a> {
-        let requester = self.requester(image);
+        let requester = self.requester();
         requester.map_or(Decision::SuperUser, |requester| {
             image.security().decide(&requester, operation, resource)
         })

@@ -142,7 +142,7 @@ impl Gate {
     ) -> Result<(), Denial> {
         self.assert_documented(operation, ResourceType::Topic);
         let image = self.image();
-        let requester = self.caller.requester(&image);
+        let requester = self.caller.requester();
         if requester.is_none_or(|requester| {
             image.security().allows_any(&requester, operation, ResourceType::Topic)
         }) {
@@ -191,7 +191,7 @@ impl Gate {
         self.caller.mode() != AclMode::Enforce
             || self
                 .caller
-                .requester(&image)
+                .requester()
                 .is_none_or(|requester| image.security().is_super_user(&requester))
     }
 

@@ -17,7 +17,6 @@ use varve_metadata::topic_config::REMOTE_UPLOAD_INTERVAL;
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TopicImage};
 use varve_protocol::condition::Condition;
 use varve_protocol::messages::commit_remote_logs::CompletedUpload;
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{MonotonicMs, TopicIdPartition};
 use varve_runtime::clock;
 
@@ -142,10 +141,7 @@ pub(super) async fn run(broker: &Broker, tier: &Tier) {
         cuts.reset(None);
         tokio::time::sleep(TICK).await;
         let image = broker.metadata.committed();
-        if !broker.metadata.is_controller()
-            || image.cluster_version() < ClusterVersion::UNDO
-            || image.bucket().usable_url() != Some(&tier.url)
-        {
+        if !broker.metadata.is_controller() || image.bucket().usable_url() != Some(&tier.url) {
             continue;
         }
         let last = &image.bucket().cut;

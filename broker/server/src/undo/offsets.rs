@@ -13,7 +13,6 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::{OffsetChanges, OffsetsCause, OperationId};
 use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_protocol::messages::{RestoreOffsetsRequest, RestoreOffsetsResponse};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::Now;
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -38,9 +37,6 @@ pub(crate) async fn record_offsets(
     group_id: &str,
     plan: impl FnOnce(&Coordinator, Now) -> Result<Option<OffsetChanges>, ErrorCode>,
 ) -> Result<(), ErrorCode> {
-    if broker.metadata.committed().cluster_version() < ClusterVersion::UNDO {
-        return Ok(());
-    }
     match broker.groups.plan(group_id, plan).await? {
         Some(changes) => Box::pin(store(broker, context, changes)).await,
         None => Ok(()),

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use varve_metadata::topic_config::UNDO_RETENTION;
 use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
 use varve_protocol::history::{Action, AdminOperation, DropReason, OperationState};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicId};
 
 use super::settings::{undo_retention_ms, values};
@@ -79,16 +78,14 @@ impl History {
         for before in old.stored_topics() {
             match new.stored_topic(before.id) {
                 Some(now) => check_starts(change, before, now)?,
-                None => check_removal(change, before)?,
+                None => check_removal(new, before)?,
             }
         }
         Ok(())
     }
 
     fn on_topic(&mut self, image: &MetadataImage, topic: &TopicImage) {
-        if image.cluster_version() < ClusterVersion::UNDO
-            || values(image, topic).integer(UNDO_RETENTION) == 0
-        {
+        if values(image, topic).integer(UNDO_RETENTION) == 0 {
             self.unkept.insert(topic.id);
         }
         for partition in &topic.partitions {
@@ -193,13 +190,13 @@ fn check_starts(change: Transition<'_>, before: &TopicImage, now: &TopicImage) -
     Ok(())
 }
 
-fn check_removal(Transition { old, new }: Transition<'_>, topic: &TopicImage) -> CheckResult {
+fn check_removal(new: &MetadataImage, topic: &TopicImage) -> CheckResult {
     let is_dropped = new.history().iter().any(|operation| {
         matches!(operation.action, Action::DeleteTopic { id, .. } if id == topic.id)
             && matches!(operation.state, OperationState::Dropped { .. })
     });
     let has_left = topic.deleted_by.is_some_and(|id| new.history().get(id).is_none());
-    if is_dropped || has_left || topic.is_internal || old.cluster_version() < ClusterVersion::UNDO {
+    if is_dropped || has_left || topic.is_internal {
         return Ok(());
     }
     violated("a topic disappears only when its deletion is dropped", format!("{topic:?}"))

@@ -48,8 +48,10 @@ fn a_backup_needs_the_configured_bucket_and_current_metadata() {
 #[test]
 fn a_restore_needs_an_unused_cluster() {
     let mut image = image_with(3, &[]);
-    let too_old = RestoreError::NeedsVersion(ClusterVersion::TIERING);
-    assert_eq!(check_restore(&image, &tiered()), Err(too_old));
+    let version = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
+    let mut newer = tiered();
+    apply(&mut newer, &[ClusterVersionRecord { version }.into()]);
+    assert_eq!(check_restore(&image, &newer), Err(RestoreError::NeedsVersion(version)));
     let broker_epoch = Some(epoch(&image, 1));
     let block = ProducerIdBlockRecord { broker: BrokerId(1), broker_epoch, next: 1 };
     apply(&mut image, &[block.into()]);
@@ -71,8 +73,7 @@ fn a_restore_keeps_pointers_and_skips_used_epochs_and_producer_ids() {
         apply(&mut source, &[topic.into(), first.into()]);
     }
     let mut image = image_with(3, &[]);
-    let version = ClusterVersionRecord { version: ClusterVersion::TIERING };
-    apply(&mut image, &[version.into(), setting(CLEANUP_PAUSED, "true")]);
+    apply(&mut image, &[setting(CLEANUP_PAUSED, "true")]);
     // This is the second restore of the backup.
     let sequence = BucketRecord::sequence_after_restore(BucketRecord::sequence_after_restore(0));
     let bucket = BucketRecord { sequence, ..source.bucket().clone() };

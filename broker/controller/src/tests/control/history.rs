@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use varve_metadata::MetadataImage;
-use varve_metadata::record::{ClusterVersionRecord, RoleMemberRecord};
+use varve_metadata::record::RoleMemberRecord;
 use varve_metadata::topic_config::ConfigEdit;
 use varve_protocol::history::{Actor, DropReason, OperationId, OperationState, RetentionLimits};
 use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicId};
 
 use super::plan_at;
@@ -29,9 +28,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let mut image = image_with(3, &[("a", 1), ("b", 1)]);
-        apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::UNDO }.into()]);
-        Self { image, now_ms: 0 }
+        Self { image: image_with(3, &[("a", 1), ("b", 1)]), now_ms: 0 }
     }
 
     /// Also checks that a snapshot has the result.

@@ -3,10 +3,9 @@
 use std::ops::Range;
 
 use varve_metadata::MetadataImage;
-use varve_metadata::record::{BucketRecord, ClusterVersionRecord, RemoteLogRecord};
+use varve_metadata::record::{BucketRecord, RemoteLogRecord};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteCommit, RemoteLog};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs};
 
 use super::remote_log::pointer;
@@ -17,7 +16,6 @@ use crate::{CommitRemoteLogs, SetLostOffsets};
 #[test]
 fn an_audit_clears_only_the_range_that_it_has_verified() {
     let mut image = world(&[&[1, 2, 3]], &[("remote.storage.enable", "true")]);
-    apply(&mut image, &[ClusterVersionRecord { version: ClusterVersion::TIERING }.into()]);
     let log = RemoteLog {
         manifest: ObjectId { version: 1, nonce: 1 },
         end: Offset(100),
@@ -137,10 +135,9 @@ fn an_upload_fails_after_its_topic_or_bucket_has_changed() {
 /// A cluster that owns a bucket, with one partition at [`pointer()`].
 pub(super) fn tiered() -> MetadataImage {
     let mut image = world(&[&[1, 2, 3]], &[("remote.storage.enable", "true")]);
-    let version = ClusterVersionRecord { version: ClusterVersion::TIERING };
     let bucket = BucketRecord { owned_url: "s3://a".to_owned(), ..BucketRecord::default() };
     let log = RemoteLogRecord { topic_id: TOPIC, partition: PartitionIndex(0), log: pointer() };
-    apply(&mut image, &[version.into(), bucket.into(), log.into()]);
+    apply(&mut image, &[bucket.into(), log.into()]);
     image
 }
 

@@ -3,7 +3,6 @@
 use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::store_windows::WindowUpdate;
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{Now, TopicId, TopicIdPartition};
 
 use super::super::classic::group::ClassicGroup;
@@ -43,7 +42,6 @@ impl Coordinator {
     ) -> Result<Option<Reservation>, HeartbeatResponse> {
         beat.validate(self.context.settings.member_metadata_bytes_max, &self.context.image)?;
         self.require_usable(&beat.group_id)?;
-        self.require_version()?;
         let id = beat.group_id.as_str();
         let kind = beat.group_type.as_str();
         let not_found = |why: &str| {
@@ -79,17 +77,6 @@ impl Coordinator {
             .map_err(|error| HeartbeatResponse::rejected(error, OVER_BUDGET))?;
         converted.into_iter().for_each(|group| self.install(now, &beat.owner, group));
         Ok(Some(reserved))
-    }
-
-    fn require_version(&self) -> Result<(), HeartbeatResponse> {
-        if self.context.image.cluster_version() >= ClusterVersion::GROUPS {
-            return Ok(());
-        }
-        let message = format!(
-            "This group protocol needs cluster version {}. Upgrade all brokers, and run varve cluster upgrade finalize.",
-            ClusterVersion::GROUPS
-        );
-        Err(HeartbeatResponse::rejected(ErrorCode::UnsupportedVersion, message))
     }
 
     /// Creates a modern group, or replaces the classic one.
@@ -225,7 +212,6 @@ impl Coordinator {
             return Err(ErrorCode::InvalidGroupId);
         }
         let is_new = self.group(group_id)?.is_none();
-        self.require_version().map_err(|rejection| rejection.error)?;
         if !is_new {
             self.require_empty_share_group(group_id)?;
         }

@@ -11,7 +11,6 @@
 
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{Now, TopicId};
 
 use super::super::commit::Commit;
@@ -54,9 +53,7 @@ impl Coordinator {
         if group.is_some_and(|group| group.moving_topics.contains(&id)) {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
-        if self.context.image.cluster_version() < ClusterVersion::UNDO
-            || group.is_some_and(|group| group.offsets.id_at(name) == Some(id))
-        {
+        if group.is_some_and(|group| group.offsets.id_at(name) == Some(id)) {
             return Ok(None);
         }
         let committed = group.into_iter().flat_map(|group| group.offsets.topics());

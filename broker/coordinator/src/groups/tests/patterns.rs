@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use varve_metadata::MetadataImage;
-use varve_metadata::record::ClusterVersionRecord;
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs};
 
 use crate::groups::effect::Effect;
@@ -39,10 +37,8 @@ fn join(member: &str, regex: MatchedRegex) -> MemberHeartbeat {
 }
 
 fn coordinator() -> Coordinator {
-    let mut image = MetadataImage::default();
-    image.apply_all(&[ClusterVersionRecord { version: ClusterVersion::GROUPS }.into()]).unwrap();
     let mut core = Coordinator::new(Arc::new(GroupSettings::default()));
-    core.on_metadata(&Arc::new(image));
+    core.on_metadata(&Arc::new(MetadataImage::default()));
     core.on_elected();
     core.on_loaded(at(0), Default::default(), |_, _| true);
     core

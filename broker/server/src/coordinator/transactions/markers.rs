@@ -20,7 +20,6 @@ use varve_protocol::history::{AdminOperation, DropReason};
 use varve_protocol::messages::WriteTxnMarkersRequest;
 use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_protocol::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
 use varve_runtime::clock;
 use varve_runtime::spawn::{self, Tasks};
@@ -256,9 +255,6 @@ async fn write_markers(
 /// A deleted topic gets its markers too. Otherwise the transaction would be open after an undo, and a
 /// later marker of its producer could commit aborted records.
 fn addressed_partitions(image: &MetadataImage, work: &MarkerWork) -> Vec<PartitionName> {
-    if image.cluster_version() < ClusterVersion::UNDO {
-        return work.partitions.clone();
-    }
     let may_have_records = |deletion: &&Arc<AdminOperation>| {
         deletion.id >= work.next_operation && !sabotage::is_on(Sabotage::SkipMarkersOfDeletedTopics)
     };

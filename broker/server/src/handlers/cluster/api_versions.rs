@@ -34,7 +34,9 @@ const METADATA_LEVEL: i16 = 33;
 pub(super) type Feature = (&'static str, i16, i16, i16);
 
 /// The features whose levels never change.
-pub(super) const FIXED_FEATURES: [Feature; 2] = [
+pub(super) const FIXED_FEATURES: [Feature; 4] = [
+    ("group.version", 0, 1, 1),
+    ("share.version", 0, 1, 1),
     (METADATA_VERSION, METADATA_LEVEL, METADATA_LEVEL, METADATA_LEVEL),
     (TRANSACTION_VERSION, 0, TRANSACTION_LEVEL, TRANSACTION_LEVEL),
 ];
@@ -53,9 +55,7 @@ pub(crate) fn handle(
     let version = image.cluster_version();
     let newest = image.broker(metadata.broker_id()).map_or(version, |own| own.newest_version);
     let cluster = (ClusterVersion::FEATURE, ClusterVersion::FIRST.0, newest.0, version.0);
-    let level = i16::from(version >= ClusterVersion::GROUPS);
-    let groups = ["group.version", "share.version"].map(|name| (name, 0, 1, level));
-    let features = || std::iter::once(cluster).chain(groups).chain(FIXED_FEATURES);
+    let features = || std::iter::once(cluster).chain(FIXED_FEATURES);
     let supported = |(name, min_version, max_version, _): Feature| {
         let is_readable = min_version > 0 || context.api_version >= LEVEL_ZERO_VERSION_MIN;
         is_readable.then(|| SupportedFeatureKey { name: name.to_owned(), min_version, max_version })

@@ -14,7 +14,6 @@ use varve_protocol::messages::manage_backups::{
     BackupDescription, BackupTopic, CutStatus, PendingPartition, action,
 };
 use varve_protocol::messages::{ManageBackupsRequest, ManageBackupsResponse};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition};
 use varve_runtime::clock;
 use varve_tier::RemotePartition;
@@ -57,9 +56,6 @@ async fn perform(
 ) -> Result<ManageBackupsResponse, BackupError> {
     if !broker.metadata.is_controller() {
         return Err(ChangeError::NotController.into());
-    }
-    if broker.metadata.committed().cluster_version() < ClusterVersion::TIERING {
-        return Err(ChangeError::NeedsVersion(ClusterVersion::TIERING).into());
     }
     let writes =
         [action::PREVIEW, action::UPLOAD, action::CUT, action::WRITE].contains(&request.action);
@@ -303,9 +299,8 @@ fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
         let topic = own.stored_topic(name.topic_id)?.name.to_string();
         Some(PendingPartition { topic, partition: name.partition.0 })
     };
-    let has_cuts = image.cluster_version() >= ClusterVersion::UNDO;
     let cut = CutStatus {
-        begun: image.bucket().begun_cut.max(has_cuts.into()),
+        begun: image.bucket().begun_cut.max(1),
         completed: image.bucket().cut.number,
         began_at_ms: image.bucket().cut.began_at.0,
         pending_count: count(pending.len()),

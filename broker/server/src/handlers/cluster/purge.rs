@@ -8,7 +8,6 @@ use varve_protocol::acl::Operation::{Alter, Delete};
 use varve_protocol::acl::Resource;
 use varve_protocol::messages::purge::PurgeScope;
 use varve_protocol::messages::{PurgeRequest, PurgeResponse};
-use varve_protocol::release::ClusterVersion;
 
 use super::undo_operation::{check_operation_rights, find_operation};
 use crate::broker::Broker;
@@ -17,7 +16,7 @@ use crate::security::{Denial, Gate};
 use crate::tiering::may_have_former_topics;
 
 impl Handler for PurgeRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::UNDO);
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         match context.remotely(purge(broker, context, self)).await {

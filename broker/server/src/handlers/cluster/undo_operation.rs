@@ -14,7 +14,6 @@ use varve_protocol::history::{
     Action, AdminOperation, OffsetChanges, OffsetsCause, OperationId, SettingsTarget,
 };
 use varve_protocol::messages::{UndoOperationRequest, UndoOperationResponse};
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::TopicId;
 
 use super::describe_events::is_shown;
@@ -25,7 +24,7 @@ use crate::security::{Denial, Gate};
 use crate::undo::restore_offsets;
 
 impl Handler for UndoOperationRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::UNDO);
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         match context.remotely(undo(broker, context, self)).await {

@@ -13,15 +13,13 @@ use super::api_versions::FIXED_FEATURES;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::security::AclMode;
 
 impl Handler for UpdateFeaturesRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        if let Err((code, message)) = context
-            .remotely(update(&context.metadata(broker), context.gate.caller.mode(), &self))
-            .await
+        if let Err((code, message)) =
+            context.remotely(update(&context.metadata(broker), &self)).await
         {
             context.note_error(code);
             return UpdateFeaturesResponse {
@@ -39,7 +37,6 @@ impl Handler for UpdateFeaturesRequest {
 /// Makes all updates or none.
 async fn update(
     metadata: &MetadataHandle,
-    mode: AclMode,
     request: &UpdateFeaturesRequest,
 ) -> Result<(), (ErrorCode, String)> {
     let mut version = None;
@@ -64,14 +61,6 @@ async fn update(
         }
     }
     let Some(version) = version else { return Ok(()) };
-    if mode == AclMode::Enforce
-        && metadata.load().cluster_version() < ClusterVersion::SECURITY
-        && version >= ClusterVersion::SECURITY
-    {
-        let message = "this version has ACLs, so all clients would be denied at once; set security.mode = \
-                       \"report\" on all brokers first, and follow \"Turn ACLs on\" in docs/tasks/security.md";
-        return Err((ErrorCode::InvalidUpdateVersion, message.to_owned()));
-    }
     match metadata.submit(FinalizeUpgrade { version, validate_only: request.validate_only }).await {
         Ok(outcome) => {
             outcome.map_err(|error| (ErrorCode::InvalidUpdateVersion, error.to_string()))

@@ -16,7 +16,6 @@ use varve_protocol::messages::offset_fetch::{
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
-use varve_protocol::release::ClusterVersion;
 
 use crate::broker::Broker;
 use crate::handlers::repeats::retain_first;
@@ -219,7 +218,7 @@ async fn knows_topics(
 ) -> bool {
     let image = broker.metadata.committed();
     let Some(forwarder) = &broker.forwarder else { return true };
-    if image.cluster_version() < ClusterVersion::UNDO || broker.metadata.is_controller() {
+    if broker.metadata.is_controller() {
         return true;
     }
     // This broker may also have missed the deletion of a topic that has returned under another name.

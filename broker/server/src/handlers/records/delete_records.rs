@@ -21,7 +21,6 @@ use varve_protocol::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
     DeleteRecordsResponse, DeleteRecordsTopic, DeleteRecordsTopicResult,
 };
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
 use varve_runtime::vitals::SpaceLevel;
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -122,7 +121,6 @@ async fn begin_topic(
     timeout: Duration,
 ) -> Vec<Result<Begun, ErrorCode>> {
     let image = broker.metadata.image();
-    let has_history = image.cluster_version() >= ClusterVersion::UNDO;
     let mut checked = Vec::with_capacity(topic.partitions.len());
     // The furthest trim of each partition, by the reason for which its records are not kept.
     let mut trims: BTreeMap<_, BTreeMap<PartitionIndex, PartitionTrim>> = BTreeMap::new();
@@ -142,7 +140,7 @@ async fn begin_topic(
         checked.push(found);
     }
     let mut results = BTreeMap::new();
-    for ((topic_id, reason), partitions) in trims.into_iter().filter(|_| has_history) {
+    for ((topic_id, reason), partitions) in trims {
         let limit =
             if reason.is_some() { COMMIT_TIMEOUT_MIN } else { timeout.max(COMMIT_TIMEOUT_MIN) };
         let partitions = partitions.into_values().collect();
@@ -157,7 +155,7 @@ async fn begin_topic(
     for found in checked {
         begun.push(match found {
             Ok((reason, handle, end)) => {
-                let committed = results.get(&(handle.partition().topic_id, reason.clone()));
+                let committed = results[&(handle.partition().topic_id, reason.clone())];
                 // A full disk cannot wait for a controller. Otherwise no hidden record goes without one.
                 let needs_commit = match reason {
                     None => true,
@@ -165,11 +163,8 @@ async fn begin_topic(
                     Some(_) => handle.hidden_end() > handle.log_start(),
                 };
                 match committed {
-                    Some(Err(code)) if needs_commit => Err(*code),
-                    Some(_)
-                        if reason.is_none()
-                            && !sabotage::is_on(Sabotage::DestroyTrimmedRecords) =>
-                    {
+                    Err(code) if needs_commit => Err(code),
+                    _ if reason.is_none() && !sabotage::is_on(Sabotage::DestroyTrimmedRecords) => {
                         Ok(Begun::Hidden { handle, end })
                     }
                     _ => begin_deletion(handle, end, timeout).await.map(Begun::Deleting),

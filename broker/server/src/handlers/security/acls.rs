@@ -14,7 +14,6 @@ use varve_protocol::messages::delete_acls::{
 use varve_protocol::messages::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
-use varve_protocol::release::ClusterVersion;
 
 use super::items::{finish, invalid, rejected, require_acls, submit_each};
 use crate::broker::Broker;
@@ -74,7 +73,7 @@ fn describe(acls: &[&Acl]) -> DescribeAclsResource {
 }
 
 impl Handler for CreateAclsRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::SECURITY);
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let parse = |wire| {
@@ -94,7 +93,7 @@ impl Handler for CreateAclsRequest {
 }
 
 impl Handler for DeleteAclsRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::SECURITY);
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let parse = |wire| {

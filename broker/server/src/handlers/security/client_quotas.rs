@@ -13,7 +13,6 @@ use varve_protocol::messages::describe_client_quotas::{
     EntryData, ValueData,
 };
 use varve_protocol::quota::{QuotaEntity, QuotaKey};
-use varve_protocol::release::ClusterVersion;
 
 use super::items::{ItemResult, finish, invalid, rejected, submit_each};
 use crate::broker::Broker;
@@ -124,7 +123,7 @@ fn describe(broker: &Broker, request: &DescribeClientQuotasRequest) -> Vec<Entry
 }
 
 impl Handler for AlterClientQuotasRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::SECURITY);
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let Self { entries, validate_only } = self;

@@ -1,6 +1,6 @@
 //! Requests whose items are checked one by one, and then changed together.
 
-use varve_controller::{Change, SecurityError, check_security_version};
+use varve_controller::{Change, SecurityError};
 use varve_protocol::error_code::ErrorCode;
 
 use crate::broker::Broker;
@@ -43,11 +43,8 @@ pub(super) async fn submit<C: Change>(
     context: &RequestContext,
     change: C,
 ) -> ItemResult<C::Outcome> {
-    let outcome = async {
-        check_security_version(&broker.metadata.load())?;
-        context.remotely(context.metadata(broker).submit(change)).await
-    };
-    outcome.await.map_err(|error| Denial { code: error.code(), message: message(&error) })
+    let outcome = context.remotely(context.metadata(broker).submit(change)).await;
+    outcome.map_err(|error| Denial { code: error.code(), message: message(&error) })
 }
 
 /// Submits the valid items as one change. The results have the order of `items`.

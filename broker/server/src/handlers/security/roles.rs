@@ -2,21 +2,19 @@
 
 use std::sync::Arc;
 
-use varve_controller::{AlterRole, check_security_version};
+use varve_controller::AlterRole;
 use varve_protocol::acl::ADMINISTRATORS;
 use varve_protocol::messages::describe_security::RoleMember;
 use varve_protocol::messages::{
     AlterRoleRequest, AlterRoleResponse, DescribeSecurityRequest, DescribeSecurityResponse,
 };
-use varve_protocol::release::ClusterVersion;
 
 use super::items::{finish, rejected, require_acls, require_other, submit};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::AclMode;
 
 impl Handler for AlterRoleRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::SECURITY);
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let Self { role, added, removed } = self.clone();
@@ -50,10 +48,8 @@ impl Handler for DescribeSecurityRequest {
         let members = image.security().roles.iter().flat_map(|(user, roles)| {
             roles.iter().map(|role| RoleMember { role: role.clone(), user: user.clone() })
         });
-        let mode =
-            check_security_version(&image).map_or(AclMode::Off, |()| context.gate.caller.mode());
         DescribeSecurityResponse {
-            acl_mode: mode,
+            acl_mode: context.gate.caller.mode(),
             super_users: broker.config.security.super_users.clone(),
             members: members.collect(),
             denials: broker.security.audit.denials(),

@@ -13,7 +13,6 @@ use varve_protocol::messages::describe_user_scram_credentials::{
     CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 };
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::scram::{Credential, ScramMechanism};
 
 use super::items::{ItemResult, finish, rejected, require_other, submit_each};
@@ -69,7 +68,7 @@ impl Handler for DescribeUserScramCredentialsRequest {
 }
 
 impl Handler for AlterUserScramCredentialsRequest {
-    const HANDLED_BY: HandledBy = HandledBy::ControllerFrom(ClusterVersion::SECURITY);
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let mechanism = |code| {

@@ -300,13 +300,13 @@ fn a_log_of_a_later_version_is_not_taken_for_a_corrupt_one() {
     let disk = SimDisk::new(6);
     {
         let (mut log, _) = varve_storage::EntryLog::open(disk.clone(), METADATA_DIRECTORY).unwrap();
-        let mut data = vec![0xf1, 0, 5];
+        let mut data = vec![0xf1, 0, 99];
         data.extend_from_slice(b"an unknown layout");
         log.append(&[varve_storage::Entry { index: 1, term: 1, data: data.into() }]).unwrap();
         log.sync().unwrap();
     }
     let error = Store::open_with(&disk, u64::MAX).err().unwrap().to_string();
-    assert!(error.contains("upgrade to cluster version 5"), "{error}");
+    assert!(error.contains("upgrade to cluster version 99"), "{error}");
 }
 
 #[test]
