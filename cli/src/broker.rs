@@ -103,9 +103,12 @@ fn serve(
     let parent_is_gone = arguments.supervised.then(|| watch_parent(Arc::clone(&serves)));
     let config = Arc::new(loaded.config.clone());
     let data_dir = config.data_dir.clone();
-    let running = lifecycle::start(config, varve_console::pages(registry), |metadata| {
-        log.use_names_of(metadata)
-    });
+    let running = lifecycle::start(
+        config,
+        loaded.kafka.is_translated,
+        varve_console::pages(registry),
+        |metadata| log.use_names_of(metadata),
+    );
     let running = running.map_err(start_failed)?;
     if let Err(error) = set_access(&data_dir, 0o700) {
         tracing::info!(%error, "failed to make the data directory private; new files in it are private");
@@ -232,6 +235,12 @@ fn start_failed(error: StartError) -> CliError {
         StartError::Bind { key, .. } => format!(
             "another process may use this address; choose another one with --set {key}=…, or with \
              --port for `varve dev`"
+        ),
+        StartError::IgnoredRetention(setting) => format!(
+            "run `varve cluster config set {}={}`, and start this broker again; if no other broker \
+             runs, first start this one with its former configuration",
+            setting.name,
+            setting.file.as_deref().unwrap_or("auto")
         ),
         StartError::DataDir(DataDirError::Locked { .. } | DataDirError::Io { .. }) => {
             "check that no other broker uses this data directory, and that it is writable"

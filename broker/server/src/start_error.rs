@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use thiserror::Error;
 use varve_controller::ChangeError;
+use varve_metadata::topic_config::IgnoredSetting;
 use varve_net::listener;
 use varve_partition::shard::ShardError;
 use varve_storage::{DataDirError, EntryLogError};
@@ -46,6 +47,14 @@ pub enum StartError {
     /// The broker cannot join the cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
+    /// Kafka would apply this setting, and keep more than the cluster does.
+    #[error(
+        "failed to apply {}={}: the cluster keeps the value {} that it was created with",
+        .0.name,
+        .0.file.as_deref().unwrap_or("auto"),
+        .0.cluster.as_deref().unwrap_or("auto")
+    )]
+    IgnoredRetention(IgnoredSetting),
     /// The logs cannot be opened.
     #[error(transparent)]
     Shards(#[from] ShardError),

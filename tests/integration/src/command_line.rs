@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use varve_harness::clock::wait_for;
+use varve_harness::process::BrokerProcess;
 
 /// Maximum duration of a command, even on a busy machine.
 const COMMAND_MAX: Duration = Duration::from_secs(60);
@@ -543,6 +544,18 @@ fn dev_refuses_a_tiered_folder_in_another_place() {
     }
     std::fs::rename(&first, &second).expect("it exists");
     check(&["dev", "--persist", &second], 2, "", "copied or moved");
+}
+
+/// Regression: the broker only warned, and deleted records that Kafka would have kept.
+#[test]
+fn a_longer_retention_in_a_variable_of_kafka_is_not_ignored() {
+    let mut broker = BrokerProcess::temporary(&[]);
+    broker.kill();
+    let mut restart = command(&["broker", "-c", "varve.toml"], broker.folder());
+    restart.current_dir(broker.folder()).env("KAFKA_LOG_RETENTION_HOURS", "720");
+    let output = varve_harness::peers::run(&mut restart, b"", COMMAND_MAX);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("varve cluster config set log.retention.ms=2592000000"), "{said}");
 }
 
 #[test]

@@ -60,8 +60,8 @@ fn a_bucket_of_each_version_is_restored() {
             run_ok(&mut command, b"", LIMIT)
         };
         varve(&format!("cluster restore --url file://{}/bucket --yes", folder.path().display()));
-        assert_eq!(varve("consume tiered --from-beginning -n 2 -f %v,"), "x,y,");
-        assert_eq!(varve("consume orders --from-beginning -n 4 -f %v,"), "a,b,c,d,");
+        assert_eq!(varve("consume tiered -n 2 -f %v,"), "x,y,");
+        assert_eq!(varve("consume orders -n 4 -f %v,"), "a,b,c,d,");
         assert_eq!(varve("consume orders -g readers -n 2 -f %v,"), "c,d,");
         assert!(varve("security user list").contains("ann"));
         varve("cluster backup verify");

@@ -106,6 +106,7 @@ impl Properties {
         translation.add_listeners(&mut self, node_id, machine);
         translation.add_authorization(&mut self);
         translation.add_others(self);
+        translation.notes.is_translated = !translation.assignments.is_empty();
         translation
     }
 
@@ -145,6 +146,8 @@ impl Property {
 /// What an operator should know about a translated configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KafkaNotes {
+    /// Whether any key has its value from Kafka's configuration.
+    pub is_translated: bool,
     /// The variables and properties without an effect. Their values are omitted, because they may
     /// be secrets.
     pub ignored: Vec<String>,

@@ -47,6 +47,26 @@ impl ConfigLayers<'_> {
         };
         names().filter_map(ignored).collect()
     }
+
+    /// An ignored setting with which Kafka would keep records or offsets that the cluster deletes.
+    /// Kafka applies a changed file at the next start, unless a command has set the value.
+    #[must_use]
+    pub fn ignored_retention(&self) -> Option<IgnoredSetting> {
+        let limit = |value: &Option<String>| {
+            value.as_deref().and_then(|value| value.parse().ok()).unwrap_or(u64::MAX)
+        };
+        self.ignored_settings().into_iter().find(|IgnoredSetting { name, file, cluster }| {
+            let source = self.broker_value(name).map(|(_, source)| source);
+            let keeps_more = match *name {
+                "log.retention.ms" | "log.retention.bytes" | "offsets.retention.ms" => {
+                    limit(file) > limit(cluster)
+                }
+                "log.cleanup.policy" => true,
+                _ => false,
+            };
+            keeps_more && !matches!(source, Some(ConfigSource::Broker | ConfigSource::Cluster))
+        })
+    }
 }
 
 fn names() -> impl Iterator<Item = &'static str> {

@@ -262,6 +262,23 @@ fn a_file_that_disagrees_with_the_cluster_is_reported() {
 }
 
 #[test]
+fn only_a_file_that_keeps_more_than_the_first_values_has_an_ignored_retention() {
+    let check = |name, value, dynamic: &[(&str, &str)], expected| {
+        let stored = Some(ConfigMap::new());
+        let mut world = Configs { stored, cluster: map(dynamic), ..Configs::default() };
+        world.fixed.set(name, value);
+        assert_eq!(world.layers().ignored_retention().is_some(), expected, "{name}={value}");
+    };
+    check("log.retention.ms", "-1", &[], true);
+    check("log.retention.ms", "604800001", &[], true);
+    check("log.retention.ms", "1000", &[], false);
+    check("log.retention.ms", "-1", &[("log.retention.ms", "5")], false);
+    check("log.retention.bytes", "1000", &[], false);
+    check("log.cleanup.policy", "compact", &[], true);
+    check("num.partitions", "12", &[], false);
+}
+
+#[test]
 fn replication_factors_follow_the_voters_unless_they_are_set() {
     let check = |set: &[(&str, &str)], voter_count, expected: [&str; 3]| {
         let world = Configs { cluster: map(set), ..Configs::default() };

@@ -43,12 +43,13 @@ struct HttpPort {
 /// Starts a broker, and returns when it serves. Blocks while it recovers its logs, so it must not
 /// be called from a task. `on_joined` is called when the metadata is current, before the logs are
 /// opened. `console` handles the paths below `/ui`; its requests have a
-/// [`ConsoleAccess`](crate::http::ConsoleAccess) as an extension.
+/// [`ConsoleAccess`](crate::http::ConsoleAccess) as an extension. See also [`Setup::is_translated`].
 ///
 /// # Errors
 /// [`StartError`].
 pub fn start(
     config: Arc<BrokerConfig>,
+    is_translated: bool,
     console: Router,
     on_joined: impl FnOnce(&MetadataHandle),
 ) -> Result<RunningBroker, StartError> {
@@ -60,7 +61,8 @@ pub fn start(
     let (launched, http, signals) = runtime.block_on(async {
         let signals = ShutdownSignals::catch()?;
         let tier = TierLimits::within(config.memory.tiering_bytes_max().as_usize());
-        let bound = Bound::new(Arc::clone(&config), Setup { tier, ..Setup::default() })?;
+        let bound =
+            Bound::new(Arc::clone(&config), Setup { tier, is_translated, ..Setup::default() })?;
         let http = config
             .http
             .bind

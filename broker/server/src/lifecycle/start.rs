@@ -95,6 +95,8 @@ pub struct Setup {
     pub tier: TierLimits,
     /// Replaces the bucket, whatever its URL is.
     pub bucket: Option<Arc<dyn Bucket>>,
+    /// Whether the configuration is translated from Kafka's, whose users expect a restart to apply it.
+    pub is_translated: bool,
 }
 
 impl Default for Setup {
@@ -109,6 +111,7 @@ impl Default for Setup {
             shard_observer: None,
             tier: TierLimits::default(),
             bucket: None,
+            is_translated: false,
         }
     }
 }
@@ -341,6 +344,10 @@ impl Bound {
             return Err(OpenError::OtherCluster { found: cluster_id, expected }.into());
         }
         tracing::info!(cluster_id, broker = config.node.id, "broker registered");
+        let ignored = metadata.layers(&metadata.image()).ignored_retention();
+        if let Some(setting) = ignored.filter(|_| self.setup.is_translated) {
+            return Err(StartError::IgnoredRetention(setting));
+        }
         varve_config::warn_about_ignored_keys(&metadata.layers(&metadata.image()));
         let cluster =
             ClusterTasks { registration, membership, tasks, publisher_ended, writer_ended };
