@@ -381,14 +381,14 @@ impl DiskFile for RealFile {
     }
 
     fn uncache(&self, from: u64, to: u64) -> io::Result<()> {
-        const PAGE: u64 = 4096;
         // The kernel does not drop mapped pages.
         let map = self.map.lock().take();
         drop(map);
         // The kernel does not drop pages that are only partly in the range, so the range is
-        // extended to whole pages.
-        let from = from - from % PAGE;
-        if let Some(count) = NonZeroU64::new(to.next_multiple_of(PAGE).saturating_sub(from)) {
+        // extended to whole pages. On arm64, they can have 16 or 64 KiB.
+        let page = rustix::param::page_size() as u64;
+        let from = from - from % page;
+        if let Some(count) = NonZeroU64::new(to.next_multiple_of(page).saturating_sub(from)) {
             rustix::fs::fadvise(&self.file, from, Some(count), Advice::DontNeed)?;
         }
         Ok(())
