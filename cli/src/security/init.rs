@@ -24,6 +24,10 @@ pub(crate) struct InitArgs {
     /// Directory for the files; it has the same path on all machines
     #[arg(value_name = "DIR", default_value = "varve-cluster")]
     directory: PathBuf,
+    /// Directory in which each broker creates its data directory; the systemd service needs
+    /// /var/lib/varve [default: DIR]
+    #[arg(long, value_name = "PATH")]
+    data: Option<PathBuf>,
     /// Host name or IP address of a broker; repeat it for each broker
     #[arg(long = "host", value_name = "NAME", value_delimiter = ',', default_value = "localhost", value_parser = host)]
     hosts: Vec<String>,
@@ -84,6 +88,7 @@ pub(super) fn run(arguments: &InitArgs) -> Result<(), CliError> {
     }
     create_private_directory(&arguments.directory)?;
     let directory = arguments.directory.canonicalize()?;
+    let data = std::path::absolute(arguments.data.as_ref().unwrap_or(&directory))?;
     let hosts: Vec<&String> = arguments.hosts.iter().cycle().take(count).collect();
     let port = |index: usize| {
         arguments.port + hosts[..index].iter().filter(|host| **host == hosts[index]).count() as u16
@@ -103,7 +108,7 @@ pub(super) fn run(arguments: &InitArgs) -> Result<(), CliError> {
         } else {
             format!("broker-{}.toml", broker.id)
         });
-        write_private(&file, broker.config(&directory, &brokers).to_text())?;
+        write_private(&file, broker.config(&directory, &data, &brokers).to_text())?;
         text += &format!(
             "  varve broker -c {}    # on {}\n",
             quoted(&file.display().to_string()),
@@ -138,9 +143,9 @@ struct Broker<'a> {
 }
 
 impl Broker<'_> {
-    fn config(&self, directory: &Path, all: &[Self]) -> BrokerConfig {
+    fn config(&self, directory: &Path, data: &Path, all: &[Self]) -> BrokerConfig {
         let mut config = BrokerConfig {
-            data_dir: directory.join(format!("data-{}", self.id)),
+            data_dir: data.join(format!("data-{}", self.id)),
             ..BrokerConfig::default()
         };
         config.node.id = self.id.into();

@@ -41,6 +41,9 @@ fn a_new_cluster_has_an_administrator_who_grants_and_explains() {
     let [kafka, internal] = free_addresses(2)[..] else { unreachable!() };
     check(&format!("varve security init --port {}", kafka.port()), 0, "varve-cluster/varve.toml");
     check("varve security init", 1, "has the files of a cluster");
+    let packaged =
+        "varve security init other --data /var/lib/varve --no-profile && cat other/*.toml";
+    check(packaged, 0, "data_dir = \"/var/lib/varve/data-1\"");
     let sets = [
         format!("listeners.internal.bind={internal}"),
         format!("listeners.internal.advertised={internal}"),
