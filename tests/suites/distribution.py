@@ -76,7 +76,7 @@ class Dist:
         self.folder = arguments.dist or folder / "dist"
         if not arguments.dist:
             output(CONFIG / "dist", self.folder)
-        self.binary, self.package, self.archive, self.kafka_archive = (
+        self.binary, self.package, self.archive, self.kafka_archive, _licenses = (
             self.folder / line.split()[1] for line in (self.folder / "SHA256SUMS").read_text().splitlines())
         layout, self.rootfs = folder / "layout", folder / "rootfs"
         layout.mkdir()
