@@ -25,6 +25,8 @@ use crate::session_timeout::SessionTimeout;
 
 /// An older report of a broker says nothing about its health.
 const REPORT_AGE_MS_MAX: i64 = 1_000;
+/// An ejected broker that is behind in the metadata for longer is still sick. A distant one is often behind for one heartbeat.
+const BEHIND_MS_MAX: i64 = 1_000;
 /// How often the partitions of an ejected broker are checked for one that can do without it.
 const SCAN_INTERVAL_MS: i64 = 1_000;
 /// An ejected broker returns after this time without a fault. Each further ejection doubles it.
@@ -53,7 +55,8 @@ struct Observed {
     /// The log entry that the broker must apply for its next lease while it is ejected. `None`
     /// stands for the last entry at the time of the next heartbeat.
     must_apply: Option<u64>,
-    /// When the broker last had a fault, or was ejected and behind in the metadata.
+    caught_up_at: MonotonicMs,
+    /// When the broker last had a fault, or was ejected and had been behind for [`BEHIND_MS_MAX`].
     sick_at: MonotonicMs,
     scanned_at: MonotonicMs,
     /// `None` if it was not ejected recently.
@@ -92,8 +95,12 @@ impl Ejections {
                 observed.must_apply = Some(last);
             } else {
                 outcome.is_caught_up = false;
-                observed.sick_at = now;
             }
+        }
+        if outcome.is_caught_up || broker.ejected_for.is_none() {
+            observed.caught_up_at = now;
+        } else if now - observed.caught_up_at > BEHIND_MS_MAX {
+            observed.sick_at = now;
         }
         let may_lose_leadership = observed.withheld_since.is_some() || !outcome.is_caught_up;
         outcome.withholds_lease = may_lose_leadership && !sabotage::is_on(Sabotage::EjectWithLease);
@@ -174,6 +181,7 @@ impl Observed {
             report: None,
             withheld_since: None,
             must_apply: None,
+            caught_up_at: now,
             sick_at: now,
             scanned_at: now,
             quiet_ms: None,

@@ -132,6 +132,21 @@ fn a_broker_that_does_not_apply_its_ejection_gets_no_lease_and_does_not_return()
     assert_eq!(controller.leased_ms, controller.now_ms);
 }
 
+/// Regression: while uploads changed the metadata all the time, a distant broker never returned.
+#[test]
+fn a_broker_that_is_often_behind_for_a_moment_returns() {
+    let mut controller = Controller::new();
+    controller.run(500, 10_000);
+    for _ in 0..11 {
+        controller.last += 1;
+        controller.keeps_up = false;
+        controller.run(1, 300);
+        controller.keeps_up = true;
+        controller.run(1, 200);
+    }
+    assert!(!controller.is_ejected());
+}
+
 #[test]
 fn an_ejected_broker_leaves_once_the_minimum_no_longer_needs_it() {
     let mut controller = Controller::new();
