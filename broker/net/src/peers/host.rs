@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_metadata::MetadataImage;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, IncarnationId};
 
 use super::hello::{HelloError, PeerIdentity};
 use super::identity::LogExtent;
@@ -13,8 +13,8 @@ use super::identity::LogExtent;
 pub trait PeerHost: std::fmt::Debug + Send + Sync + 'static {
     fn image(&self) -> Arc<MetadataImage>;
 
-    /// The process of a connected broker has died.
-    fn on_peer_lost(&self, broker: BrokerId);
+    /// This process of a broker was connected, and has died. Its successor may already run elsewhere.
+    fn on_peer_lost(&self, broker: BrokerId, incarnation: IncarnationId);
 
     /// Messages of another broker's quorum. Must not block.
     fn on_quorum_messages(&self, from: BrokerId, messages: Vec<Bytes>);

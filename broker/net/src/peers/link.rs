@@ -255,6 +255,7 @@ impl Link {
         let mut has_logged_lookup = false;
         // A refused connection shows that the peer's process has died only at this address.
         let mut last_connected = None;
+        let mut last_incarnation = IncarnationId::ZERO;
         loop {
             if *self.stop.borrow() || self.queue.is_closed() {
                 return;
@@ -273,7 +274,7 @@ impl Link {
                             broker = %self.peer, address,
                             "connection refused, broker process has exited"
                         );
-                        self.dialer.shared.host.on_peer_lost(self.peer);
+                        self.dialer.shared.host.on_peer_lost(self.peer, last_incarnation);
                     }
                 }
             };
@@ -298,6 +299,7 @@ impl Link {
                 self.incarnations.lock().duplicate = claimant;
                 self.dialer.shared.host.on_peer_address(self.peer, &address);
                 last_connected = Some(socket);
+                last_incarnation = incarnation;
                 if self.lane == Lane::Control {
                     self.process
                         .send_if_modified(|current| replace(current, incarnation) != incarnation);

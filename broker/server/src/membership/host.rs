@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use varve_metadata::MetadataImage;
 use varve_net::peers::{HelloError, LogExtent, PeerHost, PeerIdentity, Peers};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, IncarnationId};
 use varve_runtime::with_environment;
 use varve_storage::AnyDisk;
 
@@ -44,8 +44,8 @@ impl PeerHost for Host {
         self.metadata.image()
     }
 
-    fn on_peer_lost(&self, broker: BrokerId) {
-        self.metadata.on_peer_lost(broker);
+    fn on_peer_lost(&self, broker: BrokerId, incarnation: IncarnationId) {
+        self.metadata.on_peer_lost(broker, incarnation);
     }
 
     fn on_quorum_messages(&self, from: BrokerId, messages: Vec<Bytes>) {

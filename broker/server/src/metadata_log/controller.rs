@@ -9,7 +9,7 @@ use varve_controller::{
 };
 use varve_metadata::record::VoterRecord;
 use varve_net::peers::LogExtent;
-use varve_protocol::vocabulary::{BrokerId, MonotonicMs};
+use varve_protocol::vocabulary::{BrokerId, IncarnationId, MonotonicMs};
 use varve_replication::quorum::{QuorumDoubt, QuorumStatus};
 use varve_runtime::clock;
 
@@ -83,9 +83,11 @@ impl MetadataHandle {
     }
 
     /// The process of another broker is known to be dead.
-    pub fn on_peer_lost(&self, broker: BrokerId) {
-        // It may be there again, as another process, before this broker is the controller.
-        let epoch = self.load().broker(broker).map(|known| known.epoch);
+    pub fn on_peer_lost(&self, broker: BrokerId, incarnation: IncarnationId) {
+        // Another process of it may have registered, or may do so before this broker is the controller.
+        let image = self.load();
+        let known = image.broker(broker).filter(|known| known.incarnation == incarnation);
+        let epoch = known.map(|known| known.epoch);
         self.push_priority_input(|input| {
             input.lost.insert(broker, epoch);
         });

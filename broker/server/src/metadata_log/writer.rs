@@ -127,10 +127,7 @@ impl MetadataWriter {
         }
         for (broker, epoch) in input.lost {
             self.node.on_peer_lost(broker);
-            match epoch {
-                Some(epoch) => self.lost.insert(broker, epoch),
-                None => self.lost.remove(&broker),
-            };
+            self.lost.extend(epoch.map(|epoch| (broker, epoch)));
         }
         self.lost.extend(self.node.take_restarted());
         let mut changes = Vec::new();

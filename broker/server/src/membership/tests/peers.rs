@@ -74,7 +74,7 @@ impl PeerHost for Host {
         self.log.lock().clone()
     }
 
-    fn on_peer_lost(&self, broker: BrokerId) {
+    fn on_peer_lost(&self, broker: BrokerId, _: IncarnationId) {
         self.seen.send_modify(|seen| seen.lost.push(broker.0));
     }
 
