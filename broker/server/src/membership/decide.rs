@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use varve_controller::{
     AlterPartitions, AlteredPartition, BrokerRegistration, ChangeError, HandOver, Handover,
-    Heartbeat, IsrChange, RegisterMember, ReportLogs, ReportedLog, Withdraw,
+    Heartbeat, IsrChange, RegisterMember, ReportLogs, ReportedLog, SessionTimeout, Withdraw,
 };
 use varve_metadata::Endpoint;
 use varve_partition::cluster_clock::time_in_message;
@@ -25,6 +25,10 @@ use varve_protocol::vocabulary::{
 };
 
 use crate::metadata_log::MetadataHandle;
+
+/// How often a rejected broker tries again within one session timeout. Its attempts must outlast the
+/// session of its previous process, and it may not know the timeout.
+const ATTEMPTS_PER_SESSION: i64 = 20;
 
 /// Registers a broker (KIP-631).
 pub(crate) async fn register(
@@ -61,6 +65,9 @@ pub(crate) async fn register(
         Ok(Err(rejected)) => {
             response.error_code = rejected.code().code();
             response.error_message = Some(rejected.to_string());
+            let timeout = SessionTimeout::of(&metadata.load(), metadata.fixed());
+            let backoff_ms = timeout.silence_ms_max() / ATTEMPTS_PER_SESSION;
+            response.throttle_time_ms = i32::try_from(backoff_ms).unwrap_or(i32::MAX);
         }
         Err(error) => response.error_code = error.code().code(),
     }

@@ -67,8 +67,10 @@ impl Membership {
             let is_duplicate = code == Some(ErrorCode::DuplicateBrokerRegistration);
             duplicates = if is_duplicate { duplicates + 1 } else { 0 };
             match (code, response) {
-                _ if is_duplicate && duplicates < DUPLICATE_ATTEMPTS_MAX => {
-                    tokio::time::sleep(REGISTER_BACKOFF).await;
+                (_, Some(response)) if is_duplicate && duplicates < DUPLICATE_ATTEMPTS_MAX => {
+                    let backoff_ms = u64::try_from(response.throttle_time_ms).unwrap_or(0);
+                    tokio::time::sleep(REGISTER_BACKOFF.max(Duration::from_millis(backoff_ms)))
+                        .await;
                 }
                 (Some(ErrorCode::None), Some(response)) => {
                     let registered = self.wait_until_registered(response.broker_epoch);
