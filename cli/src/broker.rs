@@ -236,12 +236,18 @@ fn start_failed(error: StartError) -> CliError {
             "another process may use this address; choose another one with --set {key}=…, or with \
              --port for `varve dev`"
         ),
-        StartError::IgnoredRetention(setting) => format!(
-            "run `varve cluster config set {}={}`, and start this broker again; if no other broker \
-             runs, first start this one with its former configuration",
-            setting.name,
-            setting.file.as_deref().unwrap_or("auto")
-        ),
+        StartError::IgnoredRetention(setting) => {
+            let name = setting.name;
+            let [file, cluster] =
+                [&setting.file, &setting.cluster].map(|value| value.as_deref().unwrap_or("auto"));
+            let help = format!(
+                "run `varve cluster config set {name}={file}`, and start this broker again; if no \
+                 other broker runs, first start this one with {name}={cluster}"
+            );
+            // systemd does not restart a broker with this code.
+            CliError::failed(error).help(help).print();
+            return CliError::reported(EXIT_CONFIG);
+        }
         StartError::DataDir(DataDirError::Locked { .. } | DataDirError::Io { .. }) => {
             "check that no other broker uses this data directory, and that it is writable"
                 .to_owned()

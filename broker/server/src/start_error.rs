@@ -49,7 +49,7 @@ pub enum StartError {
     Join(#[from] JoinError),
     /// Kafka would apply this setting, and keep more than the cluster does.
     #[error(
-        "failed to apply {}={}: the cluster keeps the value {} that it was created with",
+        "failed to apply {}={}: the cluster keeps the value {} that it was created or restored with",
         .0.name,
         .0.file.as_deref().unwrap_or("auto"),
         .0.cluster.as_deref().unwrap_or("auto")
