@@ -10,8 +10,9 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use varve_metadata::record::BucketRecord;
-use varve_metadata::{MetadataImage, decode_batch};
+use varve_metadata::{MetadataImage, batch_version, decode_batch};
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
 use varve_runtime::random;
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -71,10 +72,13 @@ impl Backup {
     /// If this release cannot read the snapshot.
     pub fn image(&self) -> Result<MetadataImage, RemoteError> {
         let unreadable = |reason: String| {
-            RemoteError::corrupt(
-                &backup_path(self.number),
-                format!("{reason}; a newer release may have written it"),
-            )
+            let advice = match batch_version(&self.snapshot) {
+                Some(version) if version < ClusterVersion::FIRST => {
+                    "a build from before the first release has written it"
+                }
+                _ => "a newer release may have written it",
+            };
+            RemoteError::corrupt(&backup_path(self.number), format!("{reason}; {advice}"))
         };
         let records =
             decode_batch(&self.snapshot).map_err(|error| unreadable(error.to_string()))?;
