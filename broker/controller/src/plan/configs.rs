@@ -271,8 +271,7 @@ pub fn plan_config_effects(
     records
 }
 
-/// Stores the first values of the cluster's settings, unless the cluster has them. A cluster from a
-/// version without this record thereby keeps the values of its files.
+/// Stores the first values of the cluster's settings, unless the cluster has them.
 #[must_use]
 pub fn plan_cluster_settings(image: &MetadataImage, fixed: &StaticConfig) -> Vec<MetadataRecord> {
     match image.cluster_settings() {

@@ -100,7 +100,7 @@ impl Coordinator {
             && !known.pending_offsets.topics().any(|(key, _)| is_affected(key))
             && !self.offsets_under_way(group).any(|(key, ..)| is_affected(key))
             && !self.out.appends.values().any(is_removed)
-            // A log from before the cluster version UNDO can have two topics under one key.
+            // A move must not take the offsets of another topic with it.
             && known.offsets.at(from).all(|(_, old)| [*topic_id, TopicId::ZERO].contains(&old.topic_id))
     }
 
