@@ -46,7 +46,7 @@ async fn purge(
         return Err(rejected(&ChangeError::NotController.into()));
     }
     let image = broker.metadata.committed();
-    check_rights(&context.gate, &image, &scope)?;
+    check_rights(broker, &context.gate, &image, &scope)?;
     let has_former_topics = match &scope {
         // The purge has begun, so its topic is known, although nothing may be left of it.
         PurgeScope::Topic { .. } if validate_only && applied_index > 0 => true,
@@ -65,10 +65,15 @@ fn rejected(error: &PurgeError) -> Denial {
     Denial { code: error.code(), message: Some(error.to_string()) }
 }
 
-fn check_rights(gate: &Gate, image: &MetadataImage, scope: &PurgeScope) -> Result<(), Denial> {
+fn check_rights(
+    broker: &Broker,
+    gate: &Gate,
+    image: &MetadataImage,
+    scope: &PurgeScope,
+) -> Result<(), Denial> {
     match scope {
         PurgeScope::Operation { id } => {
-            check_operation_rights(gate, image, &find_operation(gate, image, *id)?.action)
+            check_operation_rights(gate, image, &find_operation(broker, gate, image, *id)?.action)
         }
         PurgeScope::Topic { name } | PurgeScope::Prefix { topic: name, .. } => {
             gate.check(Delete, Resource::topic(name))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use varve_controller::{UndoError, UndoOperation};
+use varve_controller::{ChangeError, UndoError, UndoOperation};
 use varve_metadata::events::Event;
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::acl::Operation::{
@@ -49,7 +49,7 @@ async fn undo(
     let rejected =
         |error: UndoError| Denial { code: error.code(), message: Some(error.to_string()) };
     let image = broker.metadata.committed();
-    let operation = find_operation(&context.gate, &image, request.id)?;
+    let operation = find_operation(broker, &context.gate, &image, request.id)?;
     check_rights(&context.gate, &image, operation, &request)?;
     let UndoOperationRequest { id, topic_name, replaces_topic, validate_only } = request;
     let change = UndoOperation { id, topic_name, replaces_topic, validate_only };
@@ -68,6 +68,7 @@ async fn undo(
 
 /// A user learns nothing about an operation that its history does not list.
 pub(crate) fn find_operation<'a>(
+    broker: &Broker,
     gate: &Gate,
     image: &'a MetadataImage,
     id: OperationId,
@@ -79,7 +80,11 @@ pub(crate) fn find_operation<'a>(
     if let Some(operation) = image.history().get(id).filter(is_listed) {
         return Ok(operation);
     }
-    let unknown = UndoError::Unknown;
+    // A replaced controller may lack the latest operations.
+    let unknown = match broker.is_up_to_date() {
+        true => UndoError::Unknown,
+        false => UndoError::Change(ChangeError::NotController),
+    };
     Err(match gate.shows(DescribeConfigs, Resource::CLUSTER) {
         true => Denial { code: unknown.code(), message: Some(unknown.to_string()) },
         false => Denial {
