@@ -64,6 +64,14 @@ impl SpaceGuard {
         }
     }
 
+    /// Whether a write of this size would leave half of the reserve. One that can wait must not use more.
+    #[must_use]
+    pub fn can_spare<D: Disk>(&self, disk: &D, bytes: u64) -> bool {
+        disk.space().map_or(true, |space| {
+            bytes <= space.free_bytes.saturating_add(self.reserve_bytes() / 2)
+        })
+    }
+
     /// The current size of the reserve.
     pub(crate) fn reserve_bytes(&self) -> u64 {
         self.lock_reserve().held_bytes

@@ -388,7 +388,8 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
     }
 
     fn compact(&mut self, snapshot: &QuorumSnapshot) -> Result<(), AppendError> {
-        match self.install(snapshot) {
+        let has_room = self.disk.space_guard().can_spare(&self.disk, snapshot.data.len() as u64);
+        match if has_room { self.install(snapshot) } else { Err(AppendError::Full) } {
             Err(AppendError::Full) => {
                 self.snapshot_due_bytes += self.options.snapshot_bytes_min;
                 tracing::warn!("disk full, postponing metadata snapshot");
