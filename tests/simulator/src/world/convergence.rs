@@ -19,7 +19,7 @@ const CHECK_INTERVAL_US: u64 = 250_000;
 /// In a stable cluster, all transactions end within this time after their timeout. If a coordinator
 /// moves, the timeout starts again, because the wall clocks of brokers differ.
 const MARKER_US_MAX: u64 = 5_000_000;
-/// A deleted topic that rejects a marker is dropped after this time.
+/// A deleted topic that rejects a marker is dropped after this time. It also starts again if the coordinator moves.
 const DELETED_TOPIC_WAIT_US: u64 = 60_000_000;
 /// How long a balanced cluster must stay still. The balancer plans several times in this time.
 pub(crate) const STILL_US: u64 = 4_000_000;
@@ -242,7 +242,7 @@ impl World {
             // A forged marker makes a topic reject all later ones, until its deletion is dropped.
             let mut topics = self.invariants.newest.image.stored_topics();
             let may_be_forged = topics.any(|topic| topic.name.starts_with(SCRATCH_PREFIX));
-            let limit_us = limit_us + if may_be_forged { DELETED_TOPIC_WAIT_US } else { 0 };
+            let limit_us = limit_us + if may_be_forged { 2 * DELETED_TOPIC_WAIT_US } else { 0 };
             let until_us =
                 *self.convergence.transactions_until_us.get_or_insert(self.now_us + limit_us);
             // The check of the balance can begin only after the last transaction.
