@@ -14,7 +14,7 @@ use std::io;
 use crate::disk::file::{Disk, DiskFile, OpenMode, is_full};
 use crate::disk::space::{DiskSpace, Reserve, SpaceGuard, SpaceLimits};
 
-/// The size of a broker's reserve. It has space for the checkpoints of some ten thousand logs and
+/// The first size of a broker's reserve. It has space for the checkpoints of some ten thousand logs and
 /// for some thousand metadata changes.
 pub const RESERVE_BYTES: u64 = 16 << 20;
 pub(crate) const RESERVE_FILE: &str = "reserve";
@@ -29,8 +29,9 @@ impl SpaceGuard {
     /// If the free space cannot be read.
     pub fn open<D: Disk>(&self, disk: &D, limits: SpaceLimits) -> io::Result<DiskSpace> {
         let found = disk.open(RESERVE_FILE, OpenMode::Read).and_then(|file| file.len());
-        // An earlier process may have released a part of it.
-        let held_bytes = found.ok().filter(|len| *len <= limits.reserve_bytes).unwrap_or(0);
+        // An earlier process may have released a part of it, or enlarged it.
+        let held_bytes = found.ok().filter(|_| limits.reserve_bytes > 0).unwrap_or(0);
+        let limits = SpaceLimits { reserve_bytes: limits.reserve_bytes.max(held_bytes), ..limits };
         if held_bytes == 0 {
             // It is created again below, if there is space.
             let _ = disk.remove(RESERVE_FILE);
@@ -61,6 +62,14 @@ impl SpaceGuard {
         if self.subtract(bytes) {
             // If this fails, the next regular measurement follows soon.
             let _ = self.measure(disk);
+        }
+    }
+
+    /// From the next measurement on, half of the reserve has room for a write of this size.
+    pub fn enlarge_reserve(&self, write_bytes: u64) {
+        let limits = &mut self.lock_reserve().limits;
+        if (1..2 * write_bytes).contains(&limits.reserve_bytes) {
+            limits.reserve_bytes = (2 * write_bytes).next_power_of_two();
         }
     }
 
@@ -198,6 +207,20 @@ mod tests {
         disk.set_capacity(Some(disk.bytes_used()));
         let _ = disk.space_guard().open(&disk, LIMITS).unwrap();
         with_reserve(&disk, || disk.open("small", OpenMode::Replace)?.allocate(KIB)).unwrap();
+    }
+
+    /// Regression: a broker with a full disk could not store the controller's snapshot, so it never learned of deletions.
+    #[test]
+    fn an_enlarged_reserve_has_room_for_a_large_write_after_a_restart() {
+        let disk = open(LIMITS);
+        disk.space_guard().enlarge_reserve(30 * KIB);
+        assert_eq!(state(&disk, 0), "nobody");
+        let disk = disk.after_kill();
+        disk.set_capacity(Some(disk.bytes_used()));
+        let guard = disk.space_guard();
+        let _ = guard.open(&disk, LIMITS).unwrap();
+        assert!(guard.can_spare(&disk, 30 * KIB) && !guard.can_spare(&disk, 40 * KIB));
+        with_reserve(&disk, || disk.open("large", OpenMode::Replace)?.allocate(30 * KIB)).unwrap();
     }
 
     /// Regression: the reserve was not synced. After a power failure it was missing, and a broker

@@ -421,6 +421,8 @@ impl<D: Disk> MetadataStore<D> {
         let installed = self.log.install_snapshot(snapshot.index, snapshot.term, &data);
         installed.map_err(rejected)?;
         self.snapshot_due_bytes = self.options.snapshot_bytes_min.max(data.len() as u64);
+        // A broker that falls behind needs the controller's snapshot to learn of deletions.
+        self.disk.space_guard().enlarge_reserve(data.len() as u64);
         Ok(())
     }
 }
