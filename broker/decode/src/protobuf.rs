@@ -5,6 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost_reflect::prost::Message as _;
 use prost_reflect::prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::prost_types::{
     DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FieldDescriptorProto,
@@ -139,8 +142,7 @@ fn add_file(
     if pool.get_file_by_name(name).is_some() {
         return Ok(());
     }
-    check_separators(text)?;
-    let parsed = protox_parse::parse(name, text).map_err(Invalid::malformed)?;
+    let parsed = parse_file(name, text)?;
     for (path, types) in BUILT_IN {
         if path != name && parsed.dependency.iter().any(|import| import == path) {
             let package = path.rsplit_once('/').map_or("", |(folder, _)| folder).replace('/', ".");
@@ -170,7 +172,31 @@ fn add_file(
     pool.add_file_descriptor_proto(file).map_err(Invalid::malformed)
 }
 
-/// The parser has limited the depth of `messages`.
+/// Serializers outside Java register a descriptor in base64 instead of the text, and Apicurio Registry
+/// returns it unchanged.
+fn parse_file(name: &str, text: &str) -> Result<FileDescriptorProto, Invalid> {
+    let Ok(bytes) = STANDARD.decode(text) else {
+        check_separators(text)?;
+        return protox_parse::parse(name, text).map_err(Invalid::malformed);
+    };
+    let mut file = FileDescriptorProto::default();
+    let mut budget = Budget::new(RECORD_MEMORY_BYTES_MAX);
+    measure(&mut &*bytes, Some(&file.descriptor()), 0, &mut budget)?;
+    file.merge(&*bytes).map_err(Invalid::malformed)?;
+    clear_options(&mut file.message_type);
+    Ok(file)
+}
+
+/// Turns maps into lists of messages. The library trusts the shape of a map's entry, and the
+/// serializers that register descriptors count that entry in their indexes.
+fn clear_options(messages: &mut [DescriptorProto]) {
+    for message in messages {
+        message.options = None;
+        clear_options(&mut message.nested_type);
+    }
+}
+
+/// [`parse_file`] has limited the depth of `messages`.
 fn reduce_messages(
     messages: Vec<DescriptorProto>,
     scope_bytes: usize,

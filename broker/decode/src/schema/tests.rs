@@ -1,5 +1,8 @@
 //! Hostile schemas and records. `tests/integration/src/security/schemas.rs` has those of real serializers.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost_reflect::prost::Message as _;
 use prost_reflect::prost::encoding::encode_varint;
 use serde_json::{Value, json};
 
@@ -220,6 +223,43 @@ fn protobuf_limits_the_depth_of_a_schema() {
         &[],
         Ok("{}"),
     );
+}
+
+#[test]
+fn protobuf_takes_a_descriptor_in_base64() {
+    let text = "syntax = 'proto2'; package p; enum E { A = 0; B = 1; } message M { map<string, E> a = 1; \
+                optional M b = 2; optional group G = 3 { optional E c = 1; } message N { optional bool d = 1; } }";
+    let descriptor = protox_parse::parse("a.proto", text).unwrap().encode_to_vec();
+    let payload = b"\0\x0a\x05\x0a\x01x\x10\x01\x12\0\x1b\x08\x01\x1c";
+    let expected = r#"{"a":[{"key":"x","value":"B"}],"b":{},"g":{"c":"B"}}"#;
+    check("PROTOBUF", &STANDARD.encode(&descriptor), &[], payload, Ok(expected));
+    // The indexes 0 and 2: the entry of the map counts.
+    check("PROTOBUF", &STANDARD.encode(&descriptor), &[], &[4, 0, 4, 8, 1], Ok(r#"{"d":true}"#));
+
+    // No text gives most of these descriptors. None may panic.
+    for (position, byte) in
+        (0..descriptor.len()).flat_map(|at| [0, 3, 10, 11, 14, b'.'].map(|byte| (at, byte)))
+    {
+        let mut changed = descriptor.clone();
+        changed[position] = byte;
+        let mut budget = Budget::new(SCHEMA_MEMORY_BYTES_MAX);
+        let schema = Schema::parse("PROTOBUF", &STANDARD.encode(changed), &[], &mut budget);
+        let _ = schema.and_then(|schema| schema.decode(payload));
+    }
+}
+
+#[test]
+fn protobuf_limits_a_descriptor() {
+    let field = |tag: u8, inner: Vec<u8>| [vec![tag], varint(inner.len()), inner].concat();
+    let name = field(0x0a, b"M".to_vec());
+    let messages = |depth| {
+        let inner =
+            (1..depth).fold(name.clone(), |inner, _| [name.clone(), field(0x1a, inner)].concat());
+        STANDARD.encode(field(0x22, inner))
+    };
+    check_protobuf(&messages(DEPTH_MAX - 1), &[], Ok("{}"));
+    check_protobuf(&messages(DEPTH_MAX), &[], Err("nested deeper"));
+    check_protobuf(&STANDARD.encode(b"\x22\0".repeat(100_000)), &[], Err("more than 32 MiB"));
 }
 
 #[test]
