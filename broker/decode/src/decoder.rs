@@ -93,9 +93,12 @@ impl Decoder {
             return Ok(decoded(Format::Json, json));
         }
         let entry = self.find(id).await?;
-        if let Some(subjects) = &entry.subjects
-            && !subjects.iter().map(|subject| topic_of(subject)).chain(["*"]).any(&self.may_read)
-        {
+        let is_allowed = match entry.subjects.as_deref() {
+            None => true,
+            Some([]) => (self.may_read)("*"),
+            Some(subjects) => subjects.iter().any(|subject| (self.may_read)(topic_of(subject))),
+        };
+        if !is_allowed {
             return Err(DecodeError::Denied(id));
         }
         let schema = entry.schema.as_ref().map_err(DecodeError::clone)?;

@@ -193,8 +193,11 @@ fn a_forged_id_does_not_show_the_schema_of_another_topic() {
             "{page}"
         );
     }
-    secured::create_acls(&mut admin, may_read("orders"));
+    secured::create_acls(&mut admin, may_read("*"));
     wait_for_page(&broker, "/ui/topics/own", &as_ann, "customer");
+    let permission = varve_protocol::acl::Permission::Deny;
+    secured::create_acls(&mut admin, may_read("orders").map(|acl| Acl { permission, ..acl }));
+    wait_for_page(&broker, "/ui/topics/own", &as_ann, "no topic that you may read");
 }
 
 #[test]
