@@ -22,7 +22,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
-use crate::disk::{Disk, DiskFile, OpenMode, PAGE_BYTES, choose_write_back, parent};
+use crate::disk::{Disk, DiskFile, OpenMode, choose_write_back, parent};
 use crate::format::fields::{decode_optional, encode_optional};
 use crate::format::index::{IndexedBatch, SegmentIndex};
 use crate::format::layout::segment_name;
@@ -404,12 +404,12 @@ impl<D: Disk> Segment<D> {
 
     /// The range whose write-back should start now. `None` if it is too small.
     pub(crate) fn write_back_due(&self) -> Option<Range<u64>> {
-        choose_write_back(self.write_back_started(), self.end_position())
+        choose_write_back(self.write_back_started(), self.disk().page_start(self.end_position()))
     }
 
     /// The whole pages whose write-back was not started yet. The last page still changes.
     pub(crate) fn write_back_rest(&self) -> Option<Range<u64>> {
-        let rest = self.write_back_started()..self.end_position() / PAGE_BYTES * PAGE_BYTES;
+        let rest = self.write_back_started()..self.disk().page_start(self.end_position());
         (!rest.is_empty()).then_some(rest)
     }
 

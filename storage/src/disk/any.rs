@@ -71,6 +71,7 @@ impl Disk for AnyDisk {
         fn cold_reads(&self) -> &ColdReads;
         fn traffic(&self) -> Option<VolumeTraffic>;
         fn salt(&self) -> u64;
+        fn page_start(&self, position: u64) -> u64;
         fn allocates_memory(&self) -> bool;
         fn descriptor_wait_count(&self) -> u64;
         fn parallelism(&self) -> usize;

@@ -145,6 +145,11 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     /// A random number that identifies one lap of the journal.
     fn salt(&self) -> u64;
 
+    /// The start of the page of the page cache that has the byte at `position`.
+    fn page_start(&self, position: u64) -> u64 {
+        position - position % super::PAGE_BYTES
+    }
+
     /// Whether allocated space is memory, as on tmpfs. Allocating then costs as much as writing, so
     /// logs do not allocate far ahead.
     fn allocates_memory(&self) -> bool {

@@ -207,6 +207,10 @@ impl Disk for RealDisk {
         std::collections::hash_map::RandomState::new().build_hasher().finish()
     }
 
+    fn page_start(&self, position: u64) -> u64 {
+        position - position % rustix::param::page_size() as u64
+    }
+
     fn allocates_memory(&self) -> bool {
         self.is_tmpfs
     }

@@ -12,7 +12,7 @@ use crate::disk::file::DiskFile;
 
 /// The size of the data after which write-back starts.
 pub(crate) const WRITE_BACK_BYTES: u64 = 256 << 10;
-/// The size of a page in the page cache.
+/// The size of the smallest pages in the page cache. On arm64, they can have 16 or 64 KiB.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 /// The size of the largest pages. The kernel drops a page only if all of it is in the range.
 pub(crate) const LARGE_PAGE_BYTES: u64 = 2 << 20;

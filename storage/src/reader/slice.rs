@@ -8,7 +8,7 @@ use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::wire::RecordSource;
 
-use crate::disk::{Disk, DiskFile, LARGE_PAGE_BYTES, PAGE_BYTES};
+use crate::disk::{Disk, DiskFile, LARGE_PAGE_BYTES};
 use crate::format::scan::check_batch;
 use crate::segment::open_files::HeldFile;
 use crate::segment::{BatchCopy, Segment};
@@ -126,8 +126,7 @@ impl<D: Disk> FileSlice<D> {
         let mut end = self.position + self.len as u64;
         if !self.segment.is_sealed() {
             // The next append needs the last page.
-            end = end.min(self.segment.old_end());
-            end -= end % PAGE_BYTES;
+            end = self.segment.disk().page_start(end.min(self.segment.old_end()));
             if !includes_old || end <= self.position {
                 return Ok(());
             }

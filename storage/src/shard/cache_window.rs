@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::job::Work;
-use crate::disk::{Disk, LARGE_PAGE_BYTES, PAGE_BYTES};
+use crate::disk::{Disk, LARGE_PAGE_BYTES};
 use crate::format::segment_header::HEADER_PAGE_BYTES;
 use crate::log::{AppendedRange, Log};
 use crate::segment::Segment;
@@ -159,7 +159,7 @@ impl<D: Disk> RangeQueue<D> {
             }
             self.bytes -= size;
             // The last page may contain newer data that is not synced yet.
-            let end = end - end % PAGE_BYTES;
+            let end = segment.disk().page_start(end);
             segment.note_released(end);
             let start = range.positions.start.saturating_sub(REPEATED_BYTES);
             let start = start.max(u64::from(HEADER_PAGE_BYTES));
