@@ -66,6 +66,18 @@ message! {
     }
 }
 
+impl BrokerFault {
+    /// The real fault if the kernel throttles the broker. Each duration that it measures then
+    /// includes time without a processor. That does not explain a sync that never ends.
+    #[must_use]
+    pub fn while_throttled(self) -> Self {
+        match self {
+            Self::SlowDisk | Self::SlowLink => Self::ProcessorLimit,
+            other => other,
+        }
+    }
+}
+
 impl OwnerUsage {
     /// Cuts a name that is too long to be encoded.
     pub fn new(owner: impl ToString, amount: u64) -> Self {

@@ -50,10 +50,8 @@ pub(crate) fn diagnose<K: Ord>(
         faults.extend(behind_slow_links.into_iter().map(|id| (id, BrokerFault::SlowLink)));
     }
     for (id, fault) in &mut faults {
-        if reports[id].is_throttled
-            && matches!(fault, BrokerFault::SlowDisk | BrokerFault::SlowLink)
-        {
-            *fault = BrokerFault::ProcessorLimit;
+        if reports[id].is_throttled {
+            *fault = fault.while_throttled();
         }
     }
     faults

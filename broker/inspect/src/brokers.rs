@@ -33,7 +33,7 @@ fn processor_limit(broker: i32) -> Finding {
         format!("broker {broker} has a {}", BrokerFault::ProcessorLimit),
     )
     .evidence(
-        "the kernel has throttled it in most periods, so its disk and its links look slow too"
+        "the kernel has throttled it in most periods of its CPU quota, so its disk and its links look slow too"
             .to_owned(),
     )
     .next(
@@ -216,16 +216,8 @@ impl Facts {
             .or(slow_link
                 .filter(|_| self.slow_links(id).count() > 1 || self.activity.len() == 2)
                 .map(|_| BrokerFault::SlowLink))?;
-        // Each duration that a throttled broker measures includes the time without a processor.
         let throttling = self.processor_limit(id);
-        let fault = match fault {
-            BrokerFault::HungDisk | BrokerFault::SlowDisk | BrokerFault::SlowLink
-                if throttling.is_some() =>
-            {
-                BrokerFault::ProcessorLimit
-            }
-            other => other,
-        };
+        let fault = if throttling.is_some() { fault.while_throttled() } else { fault };
         let ejection = broker.ejected_for.as_ref().and_then(|_| {
             self.last_event(&Subject::Broker { id }, |transition| *transition == Ejected)
         });
