@@ -41,21 +41,22 @@ fn memory_limit(mount: &Path, groups: &str) -> Option<u64> {
     files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
 }
 
-/// The counters of the innermost cgroup that has them. The kernel answers from its memory.
+/// The counters of the innermost cgroup that has a limit. The kernel answers from its memory.
 pub(crate) fn throttling() -> Option<Throttling> {
-    static FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
-        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    static FILES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let directories = directories(Path::new("/sys/fs/cgroup"), &groups, "cpu");
-        directories.map(|group| group.join("cpu.stat")).find(|file| read_throttling(file).is_some())
+        directories.map(|group| group.join("cpu.stat")).filter(|file| file.exists()).collect()
     });
-    read_throttling(FILE.as_ref()?)
+    FILES.iter().find_map(|file| read_throttling(file))
 }
 
+/// `None` for a cgroup that has never had a limit.
 fn read_throttling(file: &Path) -> Option<Throttling> {
     let text = fs::read_to_string(file).ok()?;
     let counter = |name| text.lines().find_map(|line| line.strip_prefix(name))?.parse().ok();
     Some(Throttling {
-        periods: counter("nr_periods ")?,
+        periods: counter("nr_periods ").filter(|periods| *periods > 0)?,
         throttled_periods: counter("nr_throttled ")?,
     })
 }
@@ -97,9 +98,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_cgroup_with_the_processor_controller_counts_periods() {
+    fn only_a_cgroup_with_a_processor_limit_counts_periods() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, "usage_usec 9\n").unwrap();
+        assert_eq!(read_throttling(file.path()), None);
+        fs::write(&file, "usage_usec 9\nnr_periods 0\nnr_throttled 0\n").unwrap();
         assert_eq!(read_throttling(file.path()), None);
         fs::write(&file, "usage_usec 9\nnr_periods 70\nnr_throttled 3\nthrottled_usec 5\n")
             .unwrap();
