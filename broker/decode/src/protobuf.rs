@@ -30,6 +30,10 @@ const POOL_BYTES: usize = 256 << 10;
 /// The memory of a decoded message without its fields, and of any other value without its bytes.
 const MESSAGE_BYTES: usize = 1_024;
 const VALUE_BYTES: usize = 64;
+/// The names between two separators, such as the type and the name of a field.
+const CLAUSE_BYTES_MAX: usize = 1_000;
+/// Only the imports of [`BUILT_IN`] need their paths.
+const PATH_BYTES_MAX: usize = 64;
 /// The years 1 to 9999, which a `google.protobuf.Timestamp` may have.
 const TIMESTAMP_SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_300_800;
 
@@ -176,8 +180,9 @@ fn add_file(
 /// returns it unchanged.
 fn parse_file(name: &str, text: &str) -> Result<FileDescriptorProto, Invalid> {
     let Ok(bytes) = STANDARD.decode(text) else {
-        check_separators(text)?;
-        return protox_parse::parse(name, text).map_err(Invalid::malformed);
+        let text = reduce_text(text)?;
+        check_separators(&text)?;
+        return protox_parse::parse(name, &text).map_err(Invalid::malformed);
     };
     let mut file = FileDescriptorProto::default();
     let mut budget = Budget::new(RECORD_MEMORY_BYTES_MAX);
@@ -185,6 +190,64 @@ fn parse_file(name: &str, text: &str) -> Result<FileDescriptorProto, Invalid> {
     file.merge(&*bytes).map_err(Invalid::malformed)?;
     clear_options(&mut file.message_type);
     Ok(file)
+}
+
+/// Removes what the parser would copy many times. It copies the name after `extend` for each field, and
+/// the options of `extensions` for each range. The result has no comments, no options in brackets, and
+/// only strings that can be paths, so the parser cannot find other tokens than this function.
+fn reduce_text(mut text: &str) -> Result<String, Invalid> {
+    let is_path = |byte: u8| byte.is_ascii_alphanumeric() || b"_./-".contains(&byte);
+    let mut reduced = String::new();
+    let mut bracket_depth = 0_usize;
+    let mut clause_bytes = 0;
+    while let Some(token) = first_token(text) {
+        text = &text[token.len()..];
+        bracket_depth += usize::from(token == "[");
+        let kept = match token.as_bytes() {
+            _ if bracket_depth > 0 => " ",
+            [b'#', ..] | [b'/', b'/' | b'*', ..] => " ",
+            [quote @ (b'"' | b'\''), content @ .., last]
+                if last == quote
+                    && content.len() < PATH_BYTES_MAX
+                    && content.iter().copied().all(is_path) =>
+            {
+                token
+            }
+            [b'"' | b'\'', ..] => "'_'",
+            _ => token,
+        };
+        bracket_depth = bracket_depth.saturating_sub(usize::from(token == "]"));
+        clause_bytes = match kept {
+            ";" | "{" | "}" | "=" | "," | ":" => 0,
+            _ => clause_bytes + kept.trim_ascii().len(),
+        };
+        if clause_bytes > CLAUSE_BYTES_MAX {
+            return Err(Invalid::malformed(format!(
+                "a name has more than {CLAUSE_BYTES_MAX} bytes"
+            )));
+        }
+        reduced.push_str(kept);
+    }
+    Ok(reduced)
+}
+
+/// A comment, a string or one character.
+fn first_token(text: &str) -> Option<&str> {
+    let length = match text.as_bytes() {
+        [b'#', ..] | [b'/', b'/', ..] => text.find('\n'),
+        [b'/', b'*', ..] => text[2..].find("*/").map(|position| position + 4),
+        [quote @ (b'"' | b'\''), rest @ ..] => {
+            let mut is_escaped = false;
+            let end = rest.iter().position(|byte| {
+                let is_end = byte == quote && !is_escaped;
+                is_escaped = *byte == b'\\' && !is_escaped;
+                is_end
+            });
+            end.map(|position| position + 2)
+        }
+        _ => Some(text.chars().next()?.len_utf8()),
+    };
+    Some(&text[..length.unwrap_or(text.len())])
 }
 
 /// Turns maps into lists of messages. The library trusts the shape of a map's entry, and the

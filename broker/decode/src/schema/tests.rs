@@ -172,9 +172,23 @@ fn a_long_scope_is_not_copied_for_each_field() {
         json!({ "type": "record", "name": "R", "namespace": scope[..499], "fields": fields });
     check_avro(&schema, &[], Err("more than 16 MiB"));
     let fields: String = (1..9_000).map(|index| format!("int32 f{index} = {index};")).collect();
-    let message = format!("message {scope} {{ {fields} }}");
+    let message = format!("message {} {{ {fields} }}", &scope[..900]);
     check_protobuf(&format!("syntax = 'proto3'; {message}"), &[], Err("more than 16 MiB"));
-    check_protobuf(&format!("package {}a;", "a.".repeat(100_000)), &[], Err("more than 16 MiB"));
+    check_protobuf(&format!("package {}a;", "a.".repeat(100_000)), &[], Err("a name has more"));
+}
+
+/// Each of these took gigabytes in the parser, before any limit applied.
+#[test]
+fn the_parser_of_protobuf_gets_nothing_long_that_it_would_copy() {
+    let fields: String =
+        (1..6_000).map(|index| format!("optional int32 f{index} = {index};")).collect();
+    for part in ["n", "n /* ; */ .", "n // ;\n .", "n [;] .", "n ';' ."] {
+        let text = format!("extend {}n {{ {fields} }}", part.repeat(100_000));
+        check_protobuf(&text, &[], Err("a name has more than 1000 bytes"));
+    }
+    let ranges = "1,".repeat(20_000);
+    let option = format!("({}) = ['\\']', 1]", "n".repeat(1_000_000));
+    check_protobuf(&format!("message M {{ extensions {ranges} 1 [{option}]; }}"), &[], Ok("{}"));
 }
 
 #[test]
@@ -278,6 +292,7 @@ fn protobuf_opens_no_imports() {
                 message M { optional int32 a = 1 [(confluent.field_meta) = { doc: '' }]; }";
     check_protobuf(text, &[8, 1], Ok(r#"{"a":1}"#));
     check_protobuf("import '/etc/passwd'; message M {}", &[], Err("invalid"));
+    check_protobuf("import 'my files/ä.proto'; message M {}", &[], Ok("{}"));
     let itself = "import public 'a.proto'; import public 'a.proto'; message A {}";
     let references = [Source { name: "a.proto".to_owned(), text: itself.to_owned() }];
     check(
