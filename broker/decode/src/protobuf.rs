@@ -34,6 +34,8 @@ const VALUE_BYTES: usize = 64;
 const CLAUSE_BYTES_MAX: usize = 1_000;
 /// Only the imports of [`BUILT_IN`] need their paths.
 const PATH_BYTES_MAX: usize = 64;
+/// The member with the encoded fields that the schema lacks. No field can have this name.
+const UNKNOWN_FIELDS: &str = "@unknown";
 /// The years 1 to 9999, which a `google.protobuf.Timestamp` may have.
 const TIMESTAMP_SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_300_800;
 
@@ -369,8 +371,15 @@ fn write_message(json: &mut Json, message: &DynamicMessage) -> Result<(), Invali
     {
         return json.scalar(&time.to_string());
     }
-    let fields = message.fields().map(|(field, value)| (field.name().to_owned(), (field, value)));
-    json.object(fields, |json, (field, value)| write(json, value, &field.kind()))
+    let mut unknown = Vec::new();
+    message.unknown_fields().for_each(|field| field.encode(&mut unknown));
+    let fields =
+        message.fields().map(|(field, value)| (field.name().to_owned(), Some((field, value))));
+    let rest = (!unknown.is_empty()).then(|| (UNKNOWN_FIELDS.to_owned(), None));
+    json.object(fields.chain(rest), |json, known| match known {
+        Some((field, value)) => write(json, value, &field.kind()),
+        None => json.bytes(&unknown),
+    })
 }
 
 fn write(json: &mut Json, value: &Value, kind: &Kind) -> Result<(), Invalid> {

@@ -287,6 +287,12 @@ fn a_long_token_does_not_overflow_the_stack() {
 }
 
 #[test]
+fn protobuf_shows_the_fields_that_the_schema_lacks() {
+    let text = "message M { optional int32 a = 1; }";
+    check_protobuf(text, &[8, 1, 16, 5], Ok(r#"{"a":1,"@unknown":"EAU="}"#));
+}
+
+#[test]
 fn protobuf_opens_no_imports() {
     let text = "import 'src/testdata/absent.proto'; import 'Cargo.toml'; import 'confluent/meta.proto'; \
                 message M { optional int32 a = 1 [(confluent.field_meta) = { doc: '' }]; }";
