@@ -79,7 +79,7 @@ impl Decoder {
     pub async fn decode<'a>(&mut self, record: &'a ConsumerRecord) -> DecodedRecord<'a> {
         // Integer keys can look like many IDs, so the value gets its download first.
         let value = self.value(record.value.as_deref().unwrap_or_default()).await;
-        let key = self.key(record.key.as_deref().unwrap_or_default()).await;
+        let key = self.key(&record.topic, record.key.as_deref().unwrap_or_default()).await;
         DecodedRecord { record, key, value }
     }
 
@@ -106,13 +106,27 @@ impl Decoder {
         Ok(decoded(schema.format(), json))
     }
 
-    /// Like [`Self::value`]. A key of four or eight bytes that is no text, and that no schema
-    /// decodes, is an integer as Kafka's `IntegerSerializer` and `LongSerializer` write it.
-    async fn key(&mut self, bytes: &[u8]) -> Outcome {
-        match self.value(bytes).await {
-            known @ (Ok(Some(_)) | Err(DecodeError::Unavailable { .. })) => known,
-            other => integer(bytes).map_or(other, |integer| Ok(Some(integer))),
+    /// Like [`Self::value`]. A key of four or eight bytes that is no text, and that no schema for
+    /// the topic's keys decodes, is an integer as Kafka's `IntegerSerializer` and `LongSerializer` write it.
+    async fn key(&mut self, topic: &str, bytes: &[u8]) -> Outcome {
+        let outcome = self.value(bytes).await;
+        let Some(integer) = integer(bytes) else { return outcome };
+        match outcome {
+            Ok(Some(Decoded { schema_id: Some(id), .. })) if !self.may_be_for_keys(topic, id) => {
+                Ok(Some(integer))
+            }
+            Ok(Some(_)) | Err(DecodeError::Unavailable { .. }) => outcome,
+            _ => Ok(Some(integer)),
         }
+    }
+
+    /// Each integer from 2^24 on starts like a record with a schema.
+    fn may_be_for_keys(&self, topic: &str, id: SchemaId) -> bool {
+        let entry = self.registry.as_ref().and_then(|registry| registry.last_known(id));
+        let Some(subjects) = entry.as_ref().and_then(|entry| entry.subjects.as_deref()) else {
+            return false;
+        };
+        subjects.is_empty() || subjects.iter().any(|subject| is_for_keys(subject, topic))
     }
 
     async fn find(&mut self, id: SchemaId) -> Result<Arc<Entry>, DecodeError> {
@@ -152,6 +166,10 @@ fn split_id(bytes: &[u8]) -> Option<(SchemaId, &[u8])> {
 /// A subject is `TOPIC-key`, `TOPIC-value`, `TOPIC-TYPE` or `TYPE`, and the name of a type has no dash.
 fn topic_of(subject: &str) -> &str {
     subject.rsplit_once('-').map_or(subject, |(topic, _)| topic)
+}
+
+fn is_for_keys(subject: &str, topic: &str) -> bool {
+    subject.rsplit_once('-').is_none_or(|(named, rest)| named == topic && rest != "value")
 }
 
 fn integer(bytes: &[u8]) -> Option<Decoded> {

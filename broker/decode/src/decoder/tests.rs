@@ -3,13 +3,14 @@ use super::*;
 #[tokio::test]
 async fn integers_and_json_need_no_registry() {
     let id = Some(SchemaId(21));
-    let cases: [(&[u8], _); 9] = [
+    let cases: [(&[u8], _); 10] = [
         (&42_i32.to_be_bytes(), Some((Format::Int32, None, "42"))),
         (&(-2_i32).to_be_bytes(), Some((Format::Int32, None, "-2"))),
         (&7_i64.to_be_bytes(), Some((Format::Int64, None, "7"))),
         // It starts like a record with a schema.
         (&1_769_817_600_000_i64.to_be_bytes(), Some((Format::Int64, None, "1769817600000"))),
         (b"\0\0\0\0\x15{\n\"a\":1}", Some((Format::Json, id, "{ \"a\":1}"))),
+        (b"\0\0\0\0\x01[1]", Some((Format::Int64, None, "22753629"))),
         (b"name", None),
         ("Zoë".as_bytes(), None),
         (b"\xff\xff", None),
@@ -21,7 +22,7 @@ async fn integers_and_json_need_no_registry() {
             schema_id,
             json: json.to_owned(),
         });
-        assert_eq!(Decoder::new(None).key(key).await, Ok(expected), "{key:?}");
+        assert_eq!(Decoder::new(None).key("t", key).await, Ok(expected), "{key:?}");
     }
 }
 
@@ -39,4 +40,13 @@ async fn a_value_is_no_integer_and_other_formats_need_a_registry() {
 fn each_strategy_for_subjects_names_a_topic() {
     let subjects = ["page-views-key", "page-views-shop.View", "shop.View"];
     assert_eq!(subjects.map(topic_of), ["page-views", "page-views", "shop.View"]);
+}
+
+#[test]
+fn the_schema_of_a_key_belongs_to_no_value_and_no_other_topic() {
+    let subjects = ["a-b-key", "a-b-shop.Id", "shop.Id", "a-b-value", "a-key"];
+    assert_eq!(
+        subjects.map(|subject| is_for_keys(subject, "a-b")),
+        [true, true, true, false, false]
+    );
 }
