@@ -1,5 +1,7 @@
 //! Records as files: the bytes of one key or value, or the records of a page as lines of JSON.
 
+use std::time::Duration;
+
 use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::http::header;
@@ -7,18 +9,20 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use varve_client::RecordPage;
+use varve_decode::DecodeError;
+use varve_runtime::clock;
 
 use crate::page::Page;
 use crate::records::{find, read_record};
-use crate::scan::ROWS_MAX;
-use crate::visit::{CALL_TIMEOUT, Visit};
+use crate::scan::{ROWS_MAX, SCAN_TIME_MAX, SCHEMA_WAIT_MAX};
+use crate::visit::Visit;
 use crate::widgets::url;
 
 /// Below the share of one user in the unread responses of the HTTP port.
 const FILE_BYTES_MAX: usize = 12 << 20;
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Places {
+pub(crate) struct RecordPositions {
     /// Partitions and offsets, such as `0:17,1:4`.
     records: String,
 }
@@ -41,7 +45,7 @@ pub(crate) fn records_url(topic: &str, places: impl Iterator<Item = (i32, i64)>)
 pub(crate) async fn records(
     Extension(visit): Extension<Visit>,
     Path(topic): Path<String>,
-    Query(Places { records }): Query<Places>,
+    Query(RecordPositions { records }): Query<RecordPositions>,
 ) -> Result<Response, Page> {
     let parse = |place: &str| {
         let (partition, offset) = place.split_once(':')?;
@@ -52,7 +56,8 @@ pub(crate) async fn records(
         Page::invalid(format!("Name at most {ROWS_MAX} records, each as partition:offset."))
     })?;
     visit.admin.describe_topic(&topic).await?;
-    let mut decoder = visit.decoder(CALL_TIMEOUT);
+    let mut decoder = visit.decoder(SCHEMA_WAIT_MAX);
+    let mut decoding_time = Duration::ZERO;
     let mut file = Vec::new();
     for (partition, offset) in places {
         let record = read_record(&visit, &topic, partition, offset).await?;
@@ -61,7 +66,19 @@ pub(crate) async fn records(
                 "A record has too many headers for the console. Use varve consume.",
             ));
         }
-        serde_json::to_writer(&mut file, &decoder.decode(&record).await).map_err(Page::invalid)?;
+        // All users share this thread.
+        if decoding_time >= SCAN_TIME_MAX {
+            return Err(Page::invalid("The records take too long to decode. Use varve consume."));
+        }
+        let began = clock::now();
+        let decoded = decoder.decode(&record).await;
+        if let Some(error) =
+            decoded.errors().find(|error| matches!(error, DecodeError::Unavailable { .. }))
+        {
+            return Err(Page::unavailable(error));
+        }
+        serde_json::to_writer(&mut file, &decoded).map_err(Page::invalid)?;
+        decoding_time += clock::since(began);
         file.push(b'\n');
         check_size(file.len())?;
     }

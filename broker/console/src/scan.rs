@@ -21,9 +21,9 @@ pub(crate) const PARTITIONS_MAX: usize = 64;
 /// A scan starts no further read after one of these limits. Bytes count after decompression.
 const SCAN_RECORDS_MAX: usize = 200_000;
 const SCAN_BYTES_MAX: usize = 64 << 20;
-const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
+pub(crate) const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long a scan waits for a slow schema registry. It is a part of [`SCAN_TIME_MAX`].
-const SCHEMA_WAIT_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SCHEMA_WAIT_MAX: Duration = Duration::from_secs(1);
 /// After decoding for this time, a scan lets other pages run.
 const YIELD_INTERVAL: Duration = Duration::from_millis(10);
 /// The offsets of one read grow from the first number to the second, while records are small.
