@@ -388,8 +388,12 @@ impl Loader {
 
     fn assign(&mut self, key: &str, raw: &Raw, origin: Origin, locations: Locations) {
         let path: Vec<&str> = key.split('.').collect();
+        let earlier_settings = self.config.cluster.settings.clone();
         match self.config.set(&path, raw) {
             Ok(()) => {
+                if key == "cluster.settings" {
+                    keep_other_settings(&mut self.config.cluster.settings, earlier_settings);
+                }
                 self.origins.insert(key.to_owned(), origin);
                 self.locations.insert(key.to_owned(), locations.value);
             }
@@ -477,6 +481,13 @@ impl Loader {
             Err(ConfigError { problems: self.problems })
         }
     }
+}
+
+/// Each item of `cluster.settings` is a key of its own, so a later source replaces only those that it names.
+fn keep_other_settings(settings: &mut Vec<String>, mut earlier: Vec<String>) {
+    let name = |item: &str| item.split('=').next().map(|name| name.trim().to_owned());
+    earlier.retain(|old| settings.iter().all(|new| name(new) != name(old)));
+    settings.splice(..0, earlier);
 }
 
 struct Found {

@@ -180,6 +180,7 @@ settings! {
         replica_lag_max_ms: DurationMs = DurationMs::seconds(30);
         /// First values of the cluster settings that have no key in this file, such as
         /// "log.cleanup.policy=compact". `varve cluster config list` shows the settings.
+        /// A later source replaces only the items that it names.
         settings: Vec<String> = Vec::new();
     }
 

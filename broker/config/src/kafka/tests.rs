@@ -91,6 +91,11 @@ fn defaults_keep_their_units_and_their_precedence() {
         "KAFKA_LOG_CLEANUP_POLICY=compact,delete KAFKA_COMPRESSION_TYPE=gzip",
         r#"cluster.settings = ["compression.type=gzip", "log.cleanup.policy=compact,delete"]"#,
     );
+    check(
+        "KAFKA_LOG_CLEANUP_POLICY=compact KAFKA_COMPRESSION_TYPE=gzip
+         VARVE_CLUSTER__SETTINGS=compression.type=lz4",
+        r#"cluster.settings = ["log.cleanup.policy=compact", "compression.type=lz4"]"#,
+    );
 }
 
 #[test]
