@@ -78,7 +78,7 @@ pub(super) fn translate_value(name: &str, text: &str) -> Result<String, String> 
     let value =
         definition.normalise(text).map_err(|error| format!("{text:?}: {}", error.reason))?;
     if key_of(name).is_some() && definition.kind == ConfigKind::List && value.contains(',') {
-        return Err("a broker of varve has one data directory".to_owned());
+        return Err("varve supports only one data directory".to_owned());
     }
     match DURATIONS.iter().find(|(known, ..)| *known == name) {
         Some((.., unit_ms)) => match value.parse::<u32>() {
@@ -89,7 +89,7 @@ pub(super) fn translate_value(name: &str, text: &str) -> Result<String, String> 
     }
 }
 
-/// The names that [`advice`] knows, as candidates for suggestions.
+/// The names that [`advice`] covers, as candidates for suggestions.
 pub(crate) fn kafka_names<'a>() -> impl Iterator<Item = &'a str> {
     let of_brokers = BROKER_CONFIGS.iter().map(|definition| definition.name);
     let related = RELATED.iter().map(|(start, _)| *start).filter(|start| !start.ends_with('.'));

@@ -304,7 +304,7 @@ impl Translation {
             self.set(&format!("security.allow_insecure_{port}"), true, &source);
             self.notes.plaintext_listeners.push(kafka_name.clone());
         }
-        // A variable cannot tell the underscore in a listener's name from a dot.
+        // In the name of a variable, an underscore and a dot look the same.
         let lower_name = kafka_name.to_ascii_lowercase();
         let own = [lower_name.replace('_', "."), lower_name].into_iter().flat_map(|name| {
             // Bitnami's image has the second form, and `tls.client.auth`.

@@ -61,7 +61,11 @@ const UNSUPPORTED: [(&str, &str, &str); 8] = [
 
 /// The properties of a Kafka broker. A later one replaces an earlier one with the same name.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Properties(BTreeMap<String, Property>);
+pub(crate) struct Properties {
+    by_name: BTreeMap<String, Property>,
+    /// Variables that give one property different values. The images disagree on which one applies.
+    conflicts: Vec<Problem>,
+}
 
 #[derive(Clone, Debug)]
 struct Property {
@@ -74,7 +78,7 @@ impl Properties {
     pub(crate) fn add_file(&mut self, file: &str, text: &str) {
         for (name, value) in varve_protocol::properties::entries(text) {
             let origin = Origin::Property { file: file.to_owned(), name: name.clone() };
-            self.0.insert(name.clone(), Property { name, value, origin });
+            self.by_name.insert(name.clone(), Property { name, value, origin });
         }
     }
 
@@ -89,18 +93,31 @@ impl Properties {
             (_, None) => return,
         };
         // Compose passes a variable that its file leaves empty.
-        if !value.trim().is_empty() {
-            let origin = Origin::Env(variable.to_owned());
-            self.0.insert(name.clone(), Property { name, value: value.trim().to_owned(), origin });
+        if value.trim().is_empty() {
+            return;
+        }
+        let origin = Origin::Env(variable.to_owned());
+        let property = Property { name: name.clone(), value: value.trim().to_owned(), origin };
+        if let Some(other) = self.by_name.insert(name, property.clone())
+            && matches!(other.origin, Origin::Env(_))
+            && other.value != property.value
+        {
+            let message = format!("{} has another value", other.written_name());
+            self.conflicts.push(property.problem(&message, "remove one of the two variables"));
         }
     }
 
     pub(crate) fn translate(mut self, machine: &Machine) -> Translation {
         // Other programs set `CLUSTER_ID`, too.
-        if self.0.values().all(|property| property.origin == Origin::Env("CLUSTER_ID".to_owned())) {
-            self.0.clear();
+        if self
+            .by_name
+            .values()
+            .all(|property| property.origin == Origin::Env("CLUSTER_ID".to_owned()))
+        {
+            self.by_name.clear();
         }
-        let mut translation = Translation::default();
+        let problems = std::mem::take(&mut self.conflicts);
+        let mut translation = Translation { problems, ..Translation::default() };
         translation.reject_unsupported(&mut self);
         let node_id = translation.add_identity(&mut self);
         translation.add_listeners(&mut self, node_id, machine);
@@ -112,11 +129,11 @@ impl Properties {
 
     /// Removes a property, so that it is not reported as ignored.
     fn take(&mut self, name: &str) -> Option<Property> {
-        self.0.remove(name).filter(|property| !property.value.is_empty())
+        self.by_name.remove(name).filter(|property| !property.value.is_empty())
     }
 
     fn value(&self, name: &str) -> Option<&str> {
-        Some(self.0.get(name)?.value.as_str()).filter(|value| !value.is_empty())
+        Some(self.by_name.get(name)?.value.as_str()).filter(|value| !value.is_empty())
     }
 }
 
@@ -197,11 +214,23 @@ impl Translation {
 
     fn reject_unsupported(&mut self, properties: &mut Properties) {
         for (name, harmless, remedy) in UNSUPPORTED {
-            if let Some(property) = properties.take(name)
-                && !property.value.eq_ignore_ascii_case(harmless)
-            {
-                self.problems.push(property.problem("varve cannot apply it", remedy));
+            let has_name = |full: &str| {
+                full == name || (full.starts_with("listener.name.") && full.ends_with(name))
+            };
+            for (_, property) in properties.by_name.extract_if(.., |full, _| has_name(full)) {
+                if !property.value.is_empty() && !property.value.eq_ignore_ascii_case(harmless) {
+                    self.problems.push(property.problem("varve cannot apply it", remedy));
+                }
             }
+        }
+        let retention = ["ms", "minutes", "hours"].map(|unit| format!("log.retention.{unit}"));
+        if let Some(retention) = retention.iter().find_map(|name| properties.by_name.get(name))
+            && retention.value.parse() == Ok(0)
+        {
+            self.problems.push(retention.problem(
+                "0 would delete all records at once",
+                "use -1 to keep records without a limit",
+            ));
         }
         if let Some(roles) = properties.take("process.roles")
             && !roles.items().any(|role| role == "broker")
@@ -245,6 +274,12 @@ impl Translation {
         let allows_everyone = allows_everyone.is_some_and(|word| word.eq_ignore_ascii_case("true"));
         if let Some(source) = &super_users {
             self.set_list("security.super_users", named, source);
+            self.notes.ignored.extend(anonymous.first().map(|user| {
+                format!(
+                    "{user} in {} (it needs ACLs if any listener has logins)",
+                    source.written_name()
+                )
+            }));
         }
         if anonymous.is_empty() && !allows_everyone {
             self.strict_authorizer = properties.take("authorizer.class.name");
@@ -252,7 +287,7 @@ impl Translation {
     }
 
     fn add_others(&mut self, properties: Properties) {
-        let mut properties: Vec<Property> = properties.0.into_values().collect();
+        let mut properties: Vec<Property> = properties.by_name.into_values().collect();
         // As in Kafka, `log.retention.ms` replaces `.minutes`, and that replaces `.hours`; `log.dirs`
         // replaces `log.dir`. The order of the names gives all of these.
         properties.retain(|property| !property.value.is_empty());
@@ -270,7 +305,7 @@ impl Translation {
             }
             match (translate_value(name, &property.value), key) {
                 (Err(reason), _) => {
-                    self.problems.push(property.problem(&reason, "correct the value"))
+                    self.problems.push(property.problem(&reason, "change or remove it"))
                 }
                 (Ok(value), Some(key)) => self.set(key, value, property),
                 (Ok(value), None) => settings.push((format!("{name}={value}"), property)),

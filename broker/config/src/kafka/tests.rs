@@ -118,10 +118,12 @@ fn each_translated_key_takes_a_value_of_kafka() {
 fn ignored_properties_are_named_without_their_values() {
     let loaded = load(
         "KAFKA_HEAP_OPTS=-Xmx1g KAFKA_SSL_KEY_PASSWORD=secret KAFKA_LOG_RETENTION_HOUR=1
-         CLUSTER_ID=my-cluster KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=1 KAFKA_NUM_PARTITIONS=",
+         CLUSTER_ID=my-cluster KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=1 KAFKA_NUM_PARTITIONS=
+         KAFKA_SUPER_USERS=User:ANONYMOUS",
     );
     let expected = [
         "CLUSTER_ID (it is no UUID in base64, so the cluster chooses its ID)",
+        "User:ANONYMOUS in KAFKA_SUPER_USERS (it needs ACLs if any listener has logins)",
         "KAFKA_HEAP_OPTS",
         "KAFKA_LOG_RETENTION_HOUR (did you mean log.retention.hours?)",
         "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR",
@@ -137,6 +139,12 @@ fn what_must_not_be_ignored_stops_the_start() {
         ("KAFKA_PROCESS_ROLES=controller", "no nodes that are only controllers"),
         ("KAFKA_MAX_CONNECTIONS_PER_IP_OVERRIDES=10.0.0.1:9", "with a firewall"),
         ("KAFKA_CONNECTIONS_MAX_REAUTH_MS=1000", "set security.session_max_ms"),
+        ("KAFKA_LISTENER_NAME_A_PLAIN_CONNECTIONS_MAX_REAUTH_MS=1", "set security.session_max_ms"),
+        (
+            "KAFKA_LOG_RETENTION_HOURS=1 KAFKA_CFG_LOG_RETENTION_HOURS=720",
+            "KAFKA_CFG_LOG_RETENTION_HOURS has another",
+        ),
+        ("KAFKA_LOG_RETENTION_HOURS=0", "would delete all records"),
         ("KAFKA_NODE_ID=1 KAFKA_BROKER_ID=2", "differs from node.id"),
         ("KAFKA_LOG_DIRS=/a,/b", "one data directory"),
         ("KAFKA_LOG_RETENTION_HOURS=7d", "variable KAFKA_LOG_RETENTION_HOURS"),
@@ -151,6 +159,11 @@ fn what_must_not_be_ignored_stops_the_start() {
     ] {
         check_rejected(variables, expected);
     }
+    check("KAFKA_NODE_ID=2 KAFKA_CFG_NODE_ID=2", "node.id = 2");
+    check(
+        "KAFKA_LOG_RETENTION_HOURS=0 KAFKA_LOG_RETENTION_MS=7",
+        r#"topic_defaults.retention_ms = "7ms""#,
+    );
     check("KAFKA_AUTHORIZER_CLASS_NAME=A KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND=true", "");
     check("KAFKA_AUTHORIZER_CLASS_NAME=A KAFKA_SUPER_USERS=User:ANONYMOUS", "");
 }
