@@ -113,6 +113,10 @@ impl Loaded {
     pub fn to_file(&self) -> String {
         let mut text = self.config.to_text();
         let sections = [
+            (
+                "Check these keys, which fit only the machine that has converted the file:",
+                &self.kafka.keys_of_machine,
+            ),
             ("These listeners accept other machines without TLS:", &self.kafka.plaintext_listeners),
             ("These properties of Kafka have no effect in varve:", &self.kafka.ignored),
         ];

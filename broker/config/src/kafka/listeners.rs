@@ -269,6 +269,15 @@ impl Translation {
             ));
         };
         self.set(&format!("listeners.{name}.bind"), SocketAddr::new(ip, bound.port), source);
+        let is_looked_up = !["", "localhost"].contains(&bound.host.as_str())
+            && bound.host.parse::<IpAddr>().is_err();
+        for (key, is_of_machine) in
+            [("bind", is_looked_up), ("advertised", advertised.is_wildcard())]
+        {
+            self.notes
+                .keys_of_machine
+                .extend(is_of_machine.then(|| format!("listeners.{name}.{key}")));
+        }
         // Port 0 is known only after the start.
         if advertised.port != 0 {
             self.set(&format!("listeners.{name}.advertised"), advertised.address(machine), source);

@@ -170,6 +170,8 @@ pub struct KafkaNotes {
     pub ignored: Vec<String>,
     /// The listeners that other machines may reach without TLS, because Kafka's configuration says so.
     pub plaintext_listeners: Vec<String>,
+    /// The keys that have the name or an address of the machine that has translated them.
+    pub keys_of_machine: Vec<String>,
 }
 
 /// The keys of varve that stand for the properties of a Kafka broker.

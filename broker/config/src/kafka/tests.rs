@@ -217,3 +217,9 @@ fn a_properties_file_converts_to_a_file_with_the_same_effect() {
     let again = Sources::builder().text("varve.toml", &converted).build().load().unwrap();
     assert_eq!(again.config, loaded.config);
 }
+
+#[test]
+fn a_converted_file_names_what_it_has_from_the_machine() {
+    let file = load("KAFKA_LISTENERS=PLAINTEXT://:9092").unwrap().to_file();
+    assert!(file.contains("converted the file:\n#   listeners.kafka.advertised\n\n"), "{file}");
+}
