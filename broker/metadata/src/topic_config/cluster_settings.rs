@@ -58,9 +58,11 @@ impl ConfigLayers<'_> {
         self.ignored_settings().into_iter().find(|IgnoredSetting { name, file, cluster }| {
             let source = self.broker_value(name).map(|(_, source)| source);
             let keeps_more = match *name {
-                "log.retention.ms" | "log.retention.bytes" | "offsets.retention.ms" => {
-                    limit(file) > limit(cluster)
-                }
+                "log.retention.ms"
+                | "log.retention.bytes"
+                | "offsets.retention.ms"
+                | "log.cleaner.delete.retention.ms"
+                | "log.cleaner.min.compaction.lag.ms" => limit(file) > limit(cluster),
                 "log.cleanup.policy" => true,
                 _ => false,
             };

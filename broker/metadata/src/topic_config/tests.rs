@@ -275,6 +275,8 @@ fn only_a_file_that_keeps_more_than_the_first_values_has_an_ignored_retention() 
     check("log.retention.ms", "-1", &[("log.retention.ms", "5")], false);
     check("log.retention.bytes", "1000", &[], false);
     check("log.cleanup.policy", "compact", &[], true);
+    check("log.cleaner.min.compaction.lag.ms", "1000", &[], true);
+    check("log.cleaner.delete.retention.ms", "86400001", &[], true);
     check("num.partitions", "12", &[], false);
 }
 
