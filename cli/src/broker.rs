@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::debug_fn;
-use varve_config::{ConfigError, EXIT_CONFIG, KafkaNotes, Loaded, LogOutputConfig, Sources};
+use varve_config::{EXIT_CONFIG, KafkaNotes, Loaded, LogOutputConfig, Sources};
 use varve_decode::Registry;
 use varve_server::data_dir::DataDirError;
 use varve_server::lifecycle::{self, RunningBroker};
@@ -57,12 +57,12 @@ pub(crate) struct BrokerArgs {
 }
 
 pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
+    if arguments.ready {
+        return ready::check(sources(arguments));
+    }
     let loaded = load(arguments)?;
     if arguments.dump_config {
         return print_text(loaded.dump(arguments.origin).trim_end());
-    }
-    if arguments.ready {
-        return ready::check(&loaded.config.http);
     }
     let registry = Registry::open(&loaded.config.schema_registry).map_err(|error| {
         CliError::failed(error).help("check the keys in schema_registry").print();
@@ -118,7 +118,7 @@ fn serve(
         tracing::warn!(%error, "failed to write runtime/ports.json");
     }
     let metrics = Arc::clone(&running.broker().metrics);
-    let reloads = reload::on_hangup(loaded, || read(arguments), set_filter, metrics);
+    let reloads = reload::on_hangup(loaded, || sources(arguments).load(), set_filter, metrics);
     let Some(parent_is_gone) = parent_is_gone else {
         let notifying = systemd::notify(running.liveness());
         let never = async {
@@ -147,7 +147,7 @@ fn log_translation(notes: &KafkaNotes) {
     if !notes.plaintext_listeners.is_empty() {
         tracing::warn!(
             listeners = notes.plaintext_listeners.join(", "),
-            "opened listeners without TLS, as Kafka's settings say; use them only in a trusted network"
+            "opened listeners without TLS, because Kafka's listeners are PLAINTEXT; use them only in a trusted network"
         );
     }
 }
@@ -273,13 +273,13 @@ fn start_failed(error: StartError) -> CliError {
 }
 
 fn load(arguments: &BrokerArgs) -> Result<Loaded, CliError> {
-    read(arguments).map_err(|error| {
+    sources(arguments).load().map_err(|error| {
         eprintln!("{error}");
         CliError::reported(EXIT_CONFIG)
     })
 }
 
-fn read(arguments: &BrokerArgs) -> Result<Loaded, ConfigError> {
+fn sources(arguments: &BrokerArgs) -> Sources {
     let mut builder = Sources::builder().machine(this_machine());
     // A supervised broker ignores the system file and the environment, because its parent provides
     // the whole configuration.
@@ -292,5 +292,5 @@ fn read(arguments: &BrokerArgs) -> Result<Loaded, ConfigError> {
     if !arguments.supervised {
         builder = builder.env(variables());
     }
-    builder.sets(arguments.sets.iter().cloned()).build().load()
+    builder.sets(arguments.sets.iter().cloned()).build()
 }

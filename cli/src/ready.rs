@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use ureq::tls::TlsConfig;
-use varve_config::HttpConfig;
+use varve_config::Sources;
 
 use super::exit::{CliError, EXIT_FAILED};
 use super::output::print_text;
@@ -13,7 +13,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Requests `/readyz` from the broker that has this configuration. Each failure has the exit code 1,
 /// which Docker expects.
-pub(crate) fn check(http: &HttpConfig) -> Result<(), CliError> {
+pub(crate) fn check(sources: Sources) -> Result<(), CliError> {
+    let http = sources.load_http().map_err(|error| {
+        eprintln!("{error}");
+        CliError::reported(EXIT_FAILED)
+    })?;
     let Some(bind) = http.bind.filter(|bind| bind.port() != 0) else {
         return Err(CliError::failed("failed to check the broker: it has no fixed HTTP port")
             .help("set http.bind, for example to 127.0.0.1:9644"));

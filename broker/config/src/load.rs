@@ -14,7 +14,7 @@ use crate::kubernetes::is_service_variable;
 use crate::machine::Machine;
 use crate::nearest;
 use crate::problem::{ConfigError, Location, Problem};
-use crate::schema::{BrokerConfig, Section, SetError};
+use crate::schema::{BrokerConfig, HttpConfig, Section, SetError};
 use crate::value::Raw;
 
 /// A file that every broker on the machine reads first, if it exists.
@@ -245,11 +245,27 @@ impl Sources {
     /// # Errors
     /// [`ConfigError`] with the problems of all sources, in the order in which they were read.
     pub fn load(self) -> Result<Loaded, ConfigError> {
-        let mut loader = Loader::new(self.problems);
+        let mut translation = self.kafka.clone().translate(&self.machine);
+        let mut loader = self.assign_all(&mut translation);
+        loader.config.fit_to(&self.machine, |key| loader.origins.contains_key(key));
+        loader.finish(translation)
+    }
+
+    /// Loads only the HTTP port, for a health check. That lacks the variables which a start script
+    /// adds, so the other keys need not fit together.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if a source is unreadable, or has an invalid key or value.
+    pub fn load_http(self) -> Result<HttpConfig, ConfigError> {
+        let Loader { config, problems, .. } = self.assign_all(&mut Translation::default());
+        if problems.is_empty() { Ok(config.http) } else { Err(ConfigError { problems }) }
+    }
+
+    fn assign_all(&self, translation: &mut Translation) -> Loader {
+        let mut loader = Loader::new(self.problems.clone());
         for (file, text) in &self.files {
             loader.file(file, text);
         }
-        let mut translation = self.kafka.translate(&self.machine);
         loader.problems.append(&mut translation.problems);
         for (key, raw, origin) in &translation.assignments {
             loader.assign(key, raw, origin.clone(), Locations::both(Location::of(origin)));
@@ -269,8 +285,7 @@ impl Sources {
                 Locations::both(location),
             );
         }
-        loader.config.fit_to(&self.machine, |key| loader.origins.contains_key(key));
-        loader.finish(translation)
+        loader
     }
 }
 

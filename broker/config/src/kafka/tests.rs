@@ -223,3 +223,13 @@ fn a_converted_file_names_what_it_has_from_the_machine() {
     let file = load("KAFKA_LISTENERS=PLAINTEXT://:9092").unwrap().to_file();
     assert!(file.contains("converted the file:\n#   listeners.kafka.advertised\n\n"), "{file}");
 }
+
+#[test]
+fn a_health_check_needs_no_complete_configuration() {
+    let variables =
+        [("KAFKA_ADVERTISED_LISTENERS", "A://a:1,B://b:2"), ("VARVE_HTTP__BIND", "127.0.0.1:7")];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let sources = Sources::builder().env(variables).build();
+    assert!(sources.clone().load().is_err());
+    assert_eq!(sources.load_http().unwrap().bind.unwrap().port(), 7);
+}
