@@ -8,8 +8,8 @@
 {{- end }}
 {{- $stop := printf "stop all brokers first: kubectl -n %s delete statefulset %s --cascade=foreground" $namespace .Release.Name }}
 
-{{- /* In a rolling restart, old and new brokers must trust each other. Older charts had only secret-tls. */}}
-{{- $before := get $running "secret-internal" | default (get $running "secret-tls") }}
+{{- /* In a rolling restart, old and new brokers must trust each other. */}}
+{{- $before := get $running "secret-internal" }}
 {{- $after := ternary (include "varve.internalTlsSecret" .) "" .Values.security.enabled }}
 {{- if and $isRunning (ne $before $after) }}
 {{- if not (and $before $after) }}
