@@ -1,6 +1,7 @@
 //! `varve broker`: runs one broker.
 
 use std::io::{BufRead, IsTerminal, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -248,6 +249,16 @@ fn start_failed(error: StartError) -> CliError {
             CliError::failed(error).help(help).print();
             return CliError::reported(EXIT_CONFIG);
         }
+        StartError::DataDir(DataDirError::Io { path, source })
+            if source.kind() == std::io::ErrorKind::PermissionDenied
+                && let Some(owner) = path.ancestors().find_map(|path| Some(path.metadata().ok()?.uid())) =>
+        {
+            let own = rustix::process::geteuid().as_raw();
+            format!(
+                "the broker runs as user {own}, and the directory belongs to user {owner}; change its \
+                 owner, or the user of the broker (in Compose: user: \"{owner}\")"
+            )
+        }
         StartError::DataDir(DataDirError::Locked { .. } | DataDirError::Io { .. }) => {
             "check that no other broker uses this data directory, and that it is writable"
                 .to_owned()
@@ -260,7 +271,7 @@ fn start_failed(error: StartError) -> CliError {
                 .to_owned()
         }
         StartError::Tls { .. } => {
-            "check the files; while you replace a CA, its file needs the old and the new one"
+            "check the files, and that the broker's user may read them; while you replace a CA, its file needs the old and the new one"
                 .to_owned()
         }
         StartError::Thread(_) => "raise the limits of processes and open files".to_owned(),
