@@ -138,8 +138,7 @@ impl Facts {
                 "the controller has not fenced it, but clients on this machine cannot use it; a frozen broker looks the same until broker.session.timeout.ms has passed"
                     .to_owned(),
             );
-            let advice =
-                "correct `advertised` of its listener and restart it, or open the firewall";
+            let advice = "if this listener is for another network, choose another one with --brokers; otherwise correct its `advertised` and restart the broker, or open the firewall";
             return Some(finding.next(advice, "varve config explain listeners.kafka.advertised"));
         }
         if !broker.is_fenced {
