@@ -386,14 +386,24 @@ async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Re
         }
     }
     if output.is_json() {
-        print_json(&json!({ "backup": backup.number, "bytes": total, "damage": table.json() }))?;
+        print_json(
+            &json!({ "backup": backup.number, "bytes": total, "complete_until_ms": backup.cut.began_at_ms, "damage": table.json() }),
+        )?;
     } else if count == 0 && newest.is_some() {
         print_text(&format!(
             "backup {} expired during the check; the objects that newer backups still use are intact",
             backup.number
         ))?;
     } else if count == 0 {
-        print_text(&format!("backup {} is intact: {} of records", backup.number, size(total)))?;
+        print_text(&format!(
+            "backup {} is intact: {} of records, {}",
+            backup.number,
+            size(total),
+            match backup.cut.began_at_ms {
+                0 => "but not complete yet".to_owned(),
+                time_ms => format!("complete until {}", readable(time_ms)),
+            }
+        ))?;
     } else {
         print_text(&table.text(Style::of_stdout()))?;
         print_note(&format!(
