@@ -95,6 +95,12 @@ pub(super) async fn explain(
                 words(&acl.principal, acl.operation, acl.resource_type, &name)
             )
         }
+        // A consumer is denied Describe first, and Read next.
+        _ if resource.kind == ResourceType::Group && *operation == Operation::Describe => format!(
+            "to allow it: varve security acl allow {}\nto let it consume too: varve security acl allow {}",
+            words(&principal, Operation::Describe, resource.kind, resource.name),
+            words(&principal, Operation::Read, resource.kind, resource.name)
+        ),
         _ => format!(
             "to allow it: varve security acl allow {}",
             words(&principal, *operation, resource.kind, resource.name)
