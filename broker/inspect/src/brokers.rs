@@ -58,10 +58,16 @@ impl Facts {
         let brokers = self.overview.brokers.iter().filter(|broker| is_wanted(broker.id));
         let causes =
             brokers.filter_map(|broker| self.absence(broker).or_else(|| self.sickness(broker)));
-        self.failed_lookup(&is_wanted)
+        let is_down =
+            |id| self.overview.brokers.iter().any(|broker| broker.id == id && broker.is_fenced);
+        // The name of a container ends with it, so DNS is the first cause only for a broker that runs.
+        let of_running = self.failed_lookup(&is_wanted, |id| !is_down(id));
+        let of_absent = self.failed_lookup(&is_wanted, is_down).filter(|_| of_running.is_none());
+        of_running
             .into_iter()
             .chain(self.lost_quorum())
             .chain(causes)
+            .chain(of_absent)
             .chain(self.short_lease(&is_wanted))
             .map(with_effect)
             .chain(self.expired_certificates(&is_wanted))
@@ -78,11 +84,17 @@ impl Facts {
     }
 
     /// Without a quorum, the lookups of all brokers matter.
-    fn failed_lookup(&self, is_wanted: impl Fn(i32) -> bool) -> Option<Finding> {
+    fn failed_lookup(
+        &self,
+        is_wanted: impl Fn(i32) -> bool,
+        is_target: impl Fn(i32) -> bool,
+    ) -> Option<Finding> {
         let matters = |id| is_wanted(id) || self.overview.controller.is_none();
         let (id, condition) = self.overview.brokers.iter().find_map(|reporter| {
             let is_lookup = |condition: &&Condition| match condition {
-                Condition::LookupFailure { broker, .. } => matters(*broker) || matters(reporter.id),
+                Condition::LookupFailure { broker, .. } => {
+                    is_target(*broker) && (matters(*broker) || matters(reporter.id))
+                }
                 _ => false,
             };
             Some((reporter.id, reporter.conditions.iter().find(is_lookup)?))

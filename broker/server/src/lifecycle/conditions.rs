@@ -38,6 +38,10 @@ impl Broker {
         conditions.extend(self.only_replica());
         let lookups =
             self.forwarder.iter().flat_map(|forwarder| forwarder.peers().lookup_failures());
+        // The name of a container ends with it, which is no second problem.
+        let image = self.metadata.image();
+        let lookups =
+            lookups.filter(|(id, _)| image.broker(*id).is_none_or(|broker| !broker.is_fenced));
         conditions.extend(lookups.map(|(broker, error)| Condition::LookupFailure {
             broker: broker.0,
             error: Text::new(error),

@@ -620,11 +620,18 @@ fn a_missing_dead_letter_topic() {
 }
 
 #[test]
-fn a_name_that_does_not_resolve() {
+fn the_name_of_a_broker_that_is_down_does_not_resolve() {
     check_with(&[1, 2, 3], async |scene| {
         scene.cluster.simulation().delay_lookups(u64::MAX, u64::MAX);
         scene.cluster.crash(SICK);
         sleep(15 * SECOND).await;
-        scene.expect(&[Question::Partition], "dns", "DNS").await;
+        let kinds = async || {
+            Vec::from_iter(scene.ask(Question::Partition).await.iter().map(|finding| finding.kind))
+        };
+        assert_eq!(kinds().await, ["broker-down"]);
+        // Without a controller, nobody fences it.
+        scene.cluster.crash(BrokerId(3));
+        sleep(15 * SECOND).await;
+        assert_eq!(kinds().await, ["no-quorum", "broker-down", "broker-down", "dns"]);
     });
 }
