@@ -22,6 +22,7 @@ use super::name_filter::matching;
 use super::offsets::{OffsetRange, Position};
 use super::output::{print_note, quiet_pipe};
 use super::positions;
+use super::style::one_line;
 
 /// How often the command checks for the end of a range while no records arrive.
 const END_CHECK: Duration = Duration::from_millis(100);
@@ -411,6 +412,7 @@ impl Printer {
             Some(decoder) => decode(decoder, record).await?,
             None => DecodedRecord::raw(record),
         };
+        let start = out.len();
         let written = match &self.layout {
             Layout::Json => serde_json::to_writer(&mut *out, &decoded),
             Layout::Metadata => {
@@ -423,6 +425,11 @@ impl Printer {
                 return Ok(());
             }
         };
+        // JSON need not escape the control characters from U+0080 on, but a terminal obeys them.
+        if out[start..].contains(&0xc2) {
+            let line = one_line(&String::from_utf8_lossy(&out[start..]).replace('\t', " "));
+            out.splice(start.., line.into_bytes());
+        }
         out.push(b'\n');
         written.map_err(CliError::failed)
     }
