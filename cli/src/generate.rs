@@ -11,6 +11,9 @@ macro_rules! config_file {
     };
 }
 
+pub(crate) const ALERT_RULES: &str = config_file!("prometheus/alerts.yml");
+const PROMETHEUS_CONFIG: &str = config_file!("prometheus/prometheus.yml");
+
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum GenerateCommand {
     /// Print a scrape configuration for Prometheus
@@ -36,11 +39,19 @@ pub(crate) enum Dashboard {
     Groups,
 }
 
+/// The scrape configuration with its lines for TLS and a login. `targets` are `host:port`.
+pub(crate) fn secure_prometheus_config(targets: &[String]) -> String {
+    let text = PROMETHEUS_CONFIG.replace(r#"["127.0.0.1:9644"]"#, &format!("{targets:?}"));
+    ["scheme", "tls_config", "basic_auth"]
+        .iter()
+        .fold(text, |text, key| text.replace(&format!("# {key}:"), &format!("{key}:")))
+}
+
 /// `program` describes all commands.
 pub(crate) fn run(command: &GenerateCommand, mut program: clap::Command) -> Result<(), CliError> {
     let text = match command {
-        GenerateCommand::PrometheusConfig => config_file!("prometheus/prometheus.yml"),
-        GenerateCommand::AlertRules => config_file!("prometheus/alerts.yml"),
+        GenerateCommand::PrometheusConfig => PROMETHEUS_CONFIG,
+        GenerateCommand::AlertRules => ALERT_RULES,
         GenerateCommand::GrafanaDashboard { dashboard } => match dashboard {
             Dashboard::Cluster => config_file!("grafana/cluster.json"),
             Dashboard::Topics => config_file!("grafana/topics.json"),

@@ -15,10 +15,10 @@ scrape_configs:
   # /metrics/partitions has series for each partition. They do not use it; scrape it in a job with
   # another name if you want it.
   - job_name: varve
-    # If the brokers have logins and TLS (see "HTTP" in docs/tasks/security.md):
+    # If the brokers have logins and TLS (see "HTTP" in docs/tasks/security.md). Paths are relative to this file.
     # scheme: https
-    # tls_config: {ca_file: /etc/prometheus/varve-ca.pem}
-    # basic_auth: {username: prometheus, password_file: /etc/prometheus/varve-password}
+    # tls_config: {ca_file: ca.pem}
+    # basic_auth: {username: prometheus, password_file: varve-password}
     static_configs:
       # The HTTP ports of all brokers. Add an entry for each further cluster.
       - targets: ["127.0.0.1:9644"]

@@ -252,7 +252,8 @@ fn explain(error: object_store::Error) -> BucketError {
             }
             if text.contains("169.254.169.254") {
                 text.push_str(
-                    "; the broker's environment has no credentials, such as AWS_ACCESS_KEY_ID",
+                    "; the broker's environment has no credentials, such as AWS_ACCESS_KEY_ID; \
+                     add them, for the systemd service in /etc/varve/environment, and restart the broker",
                 );
             }
             if text.contains("Invalid URI") {

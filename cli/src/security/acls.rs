@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use varve_client::Admin;
 use varve_client::acl::{
     ANONYMOUS, ANY_USER, Acl, AclFilter, Operation, PatternFilter, PatternType, Permission,
-    ResourceType, WILDCARD,
+    Resource, ResourceType, WILDCARD,
 };
 use varve_metadata::covers_host;
 
@@ -40,6 +40,9 @@ pub(crate) struct Rights {
     /// May use the transactional ids NAME and NAME.*
     #[arg(long)]
     transactions: bool,
+    /// May describe the cluster, all topics and all groups, as Prometheus needs
+    #[arg(long)]
+    monitor: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -108,6 +111,9 @@ impl Rights {
             .help("name them with --group, or use varve security acl allow"));
         }
         let own = [name.to_owned(), format!("{name}.*")];
+        let monitored = |name: &str| Vec::from_iter(self.monitor.then(|| name.to_owned()));
+        let cluster = monitored(Resource::CLUSTER.name);
+        let all = monitored(WILDCARD);
         let rights = [
             (Operation::Write, ResourceType::Topic, &self.produce[..]),
             (Operation::Read, ResourceType::Topic, &self.consume),
@@ -117,6 +123,9 @@ impl Rights {
                 ResourceType::TransactionalId,
                 if self.transactions { &own } else { &[] },
             ),
+            (Operation::Describe, ResourceType::Cluster, &cluster),
+            (Operation::Describe, ResourceType::Topic, &all),
+            (Operation::Describe, ResourceType::Group, &all),
         ];
         let acls = rights.into_iter().flat_map(|(operation, kind, names)| {
             names.iter().map(move |name| Pattern::new(kind, name).allow(principal, operation))
@@ -132,7 +141,7 @@ pub(super) async fn grant(
     let acls = arguments.rights.acls(&arguments.principal)?;
     if acls.is_empty() {
         return Err(CliError::usage("nothing to grant")
-            .help("use --produce, --consume, --group or --transactions"));
+            .help("use --produce, --consume, --group, --transactions or --monitor"));
     }
     create_and_print(connection, &acls).await
 }

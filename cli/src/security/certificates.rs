@@ -193,10 +193,14 @@ impl Authority {
 
     fn open(directory: &Path) -> Result<Self, CliError> {
         let path = directory.join(CA_KEY);
-        let text = std::fs::read_to_string(&path)
-            .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;
-        let key = KeyPair::from_pem(&text).map_err(failed)?;
-        let pem = std::fs::read_to_string(directory.join(CA))?;
+        let read = |path: &Path| {
+            std::fs::read_to_string(path).map_err(|error| {
+                CliError::failed(format!("failed to read {}: {error}", path.display()))
+                    .help(format!("the directory needs both {CA} and {CA_KEY}"))
+            })
+        };
+        let key = KeyPair::from_pem(&read(&path)?).map_err(failed)?;
+        let pem = read(&directory.join(CA))?;
         let has_key = |block: &str| {
             let der =
                 base64::engine::general_purpose::STANDARD.decode(block.replace(['\r', '\n'], ""));

@@ -1,5 +1,6 @@
 //! `varve security init`: the files of a new cluster with TLS, passwords and ACLs.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -10,6 +11,7 @@ use super::certificates::{Authority, CA, CA_KEY, PASSWORD_FILE, broker_file, hos
 use super::names::quoted;
 use crate::exit::CliError;
 use crate::files::{create_private_directory, write_private};
+use crate::generate::{ALERT_RULES, secure_prometheus_config};
 use crate::output::print_text;
 use crate::profile::{Profile, Profiles};
 
@@ -17,17 +19,20 @@ const ADMIN: &str = "admin";
 /// The internal port and the HTTP port are this far above the port for clients, as by default.
 const INTERNAL_OFFSET: u16 = 100;
 const HTTP_OFFSET: u16 = 552;
+const PROMETHEUS: &str = "prometheus";
 const VOTERS_MAX: usize = 3;
+/// The directories of the systemd service.
+const SERVICE_FILES: &str = "/etc/varve";
+const SERVICE_DATA: &str = "/var/lib/varve";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct InitArgs {
-    /// Directory for the files; it has the same path on all machines
+    /// Directory for the files; without --service, it has the same path on all machines
     #[arg(value_name = "DIR", default_value = "varve-cluster")]
     directory: PathBuf,
-    /// Directory in which each broker creates its data directory; the systemd service needs
-    /// /var/lib/varve [default: DIR]
-    #[arg(long, value_name = "PATH")]
-    data: Option<PathBuf>,
+    /// For the systemd service: also write what each host needs in /etc/varve to DIR/HOST
+    #[arg(long, conflicts_with = "nodes")]
+    service: bool,
     /// Host name or IP address of a broker; repeat it for each broker
     #[arg(long = "host", value_name = "NAME", value_delimiter = ',', default_value = "localhost", value_parser = host)]
     hosts: Vec<String>,
@@ -82,13 +87,16 @@ pub(super) fn run(arguments: &InitArgs) -> Result<(), CliError> {
     if count < arguments.hosts.len() || count > 50 {
         return Err(CliError::usage("each host needs a broker, and there can be at most 50"));
     }
-    if arguments.directory.join(CA_KEY).exists() {
+    // The key of the CA may be in a safer place.
+    if [CA, CA_KEY].iter().any(|name| arguments.directory.join(name).exists()) {
         return Err(CliError::failed(format!("{} has the files of a cluster", arguments.directory.display()))
             .help("choose another directory; to add a broker or renew a certificate, use varve security cert issue"));
     }
+    if arguments.service && BTreeSet::from_iter(&arguments.hosts).len() < count {
+        return Err(CliError::usage("with --service, each broker needs a host of its own"));
+    }
     create_private_directory(&arguments.directory)?;
     let directory = arguments.directory.canonicalize()?;
-    let data = std::path::absolute(arguments.data.as_ref().unwrap_or(&directory))?;
     let hosts: Vec<&String> = arguments.hosts.iter().cycle().take(count).collect();
     let port = |index: usize| {
         arguments.port + hosts[..index].iter().filter(|host| **host == hosts[index]).count() as u16
@@ -98,31 +106,25 @@ pub(super) fn run(arguments: &InitArgs) -> Result<(), CliError> {
         .map(|(id, host)| Broker { id, host, port: port(usize::from(id) - 1) })
         .collect();
     let authority = Authority::create(&directory)?;
-    let mut text = format!("Created the files in {}. Start the brokers:\n\n", directory.display());
     for broker in &brokers {
         let address = (broker.host == "localhost").then(|| Ipv4Addr::LOCALHOST.to_string());
         let names: Vec<_> = std::iter::once(broker.host.clone()).chain(address).collect();
         authority.issue_for_broker(broker.id, &names)?;
-        let file = directory.join(if count == 1 {
-            "varve.toml".to_owned()
-        } else {
-            format!("broker-{}.toml", broker.id)
-        });
-        write_private(&file, broker.config(&directory, &data, &brokers).to_text())?;
-        text += &format!(
-            "  varve broker -c {}    # on {}\n",
-            quoted(&file.display().to_string()),
-            broker.host
-        );
     }
+    let administrator = administrator(&directory)?;
+    let steps = match arguments.service {
+        true => write_for_service(&directory, &brokers)?,
+        false => write_in_place(&directory, &brokers)?,
+    };
+    let mut text = format!("Created the files in {}. {steps}", directory.display());
     if !brokers.iter().all(Broker::is_local) {
+        write_for_prometheus(&directory, &brokers)?;
         text += &format!(
-            "\nOn its machine, each broker needs its configuration, {CA}, {PASSWORD_FILE}, broker-ID.pem and\n\
-             broker-ID-key.pem, in the same directory. Keep {CA_KEY} away from the brokers.\n"
+            "Keep {CA_KEY} away from the brokers. The directory {PROMETHEUS} has the files for Prometheus.\n"
         );
     }
     let brokers = brokers.iter().map(|broker| format!("tls://{}", broker.address(0))).collect();
-    let profile = Profile { brokers, ..administrator(&directory)? };
+    let profile = Profile { brokers, ..administrator };
     text += &format!("\nThe password of the user {ADMIN} is in the file {PASSWORD_FILE}.");
     if !arguments.no_profile {
         let name = Profiles::update(|profiles| {
@@ -136,6 +138,58 @@ pub(super) fn run(arguments: &InitArgs) -> Result<(), CliError> {
     ))
 }
 
+/// Writes configurations that use `directory` for everything. Returns the next steps.
+fn write_in_place(directory: &Path, brokers: &[Broker<'_>]) -> Result<String, CliError> {
+    let mut text = "Start the brokers:\n\n".to_owned();
+    for broker in brokers {
+        let file = directory.join(match brokers {
+            [_] => "varve.toml".to_owned(),
+            _ => format!("broker-{}.toml", broker.id),
+        });
+        let data_dir = directory.join(format!("data-{}", broker.id));
+        write_private(&file, broker.config(directory, data_dir, brokers).to_text())?;
+        text += &format!(
+            "  varve broker -c {}    # on {}\n",
+            quoted(&file.display().to_string()),
+            broker.host
+        );
+    }
+    if !brokers.iter().all(Broker::is_local) {
+        text += &format!(
+            "\nOn its machine, each broker needs its configuration, {CA}, {PASSWORD_FILE}, broker-ID.pem and\n\
+             broker-ID-key.pem, in the same directory.\n"
+        );
+    }
+    Ok(text)
+}
+
+/// Writes a directory for each host. Returns the next steps.
+fn write_for_service(directory: &Path, brokers: &[Broker<'_>]) -> Result<String, CliError> {
+    for broker in brokers {
+        let own = directory.join(broker.host);
+        let certificate = broker_file(broker.id);
+        copy_files(directory, &own, &[CA, PASSWORD_FILE, &certificate, &key_file(&certificate)])?;
+        let config = broker.config(Path::new(SERVICE_FILES), SERVICE_DATA.into(), brokers);
+        write_private(&own.join("varve.toml"), config.to_text())?;
+    }
+    Ok(format!(
+        "It has a directory for each host.\nCopy its files to {SERVICE_FILES} there, give them to the user varve, and start the service.\n"
+    ))
+}
+
+fn write_for_prometheus(directory: &Path, brokers: &[Broker<'_>]) -> Result<(), CliError> {
+    let own = directory.join(PROMETHEUS);
+    let targets: Vec<_> = brokers.iter().map(|broker| broker.address(HTTP_OFFSET)).collect();
+    copy_files(directory, &own, &[CA])?;
+    write_private(&own.join("prometheus.yml"), secure_prometheus_config(&targets))?;
+    write_private(&own.join("alerts.yml"), ALERT_RULES)
+}
+
+fn copy_files(from: &Path, to: &Path, names: &[&str]) -> Result<(), CliError> {
+    create_private_directory(to)?;
+    names.iter().try_for_each(|name| write_private(&to.join(name), std::fs::read(from.join(name))?))
+}
+
 struct Broker<'a> {
     id: u16,
     host: &'a String,
@@ -143,11 +197,8 @@ struct Broker<'a> {
 }
 
 impl Broker<'_> {
-    fn config(&self, directory: &Path, data: &Path, all: &[Self]) -> BrokerConfig {
-        let mut config = BrokerConfig {
-            data_dir: data.join(format!("data-{}", self.id)),
-            ..BrokerConfig::default()
-        };
+    fn config(&self, directory: &Path, data_dir: PathBuf, all: &[Self]) -> BrokerConfig {
+        let mut config = BrokerConfig { data_dir, ..BrokerConfig::default() };
         config.node.id = self.id.into();
         let ip = match (self.host.parse::<IpAddr>(), self.is_local()) {
             (Ok(ip), true) => ip,
@@ -161,18 +212,16 @@ impl Broker<'_> {
         kafka.advertised = Some(self.address(0));
         internal.bind = SocketAddr::new(ip, self.port + INTERNAL_OFFSET);
         internal.advertised = Some(self.address(INTERNAL_OFFSET));
-        config.http.bind = Some(
-            (
-                if self.is_local() { ip } else { Ipv4Addr::LOCALHOST.into() },
-                self.port + HTTP_OFFSET,
-            )
-                .into(),
-        );
+        config.http.bind = Some(SocketAddr::new(ip, self.port + HTTP_OFFSET));
         let voters = all.iter().take(if all.len() < VOTERS_MAX { 1 } else { VOTERS_MAX });
         config.cluster.voters = voters
             .map(|voter| Voter { id: voter.id.into(), address: voter.address(INTERNAL_OFFSET) })
             .collect();
         secure(&mut config, directory, self.id);
+        if !all.iter().all(Self::is_local) {
+            config.http.tls.cert.clone_from(&config.listeners.kafka.tls.cert);
+            config.http.tls.key.clone_from(&config.listeners.kafka.tls.key);
+        }
         config
     }
 

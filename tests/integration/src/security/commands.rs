@@ -41,9 +41,21 @@ fn a_new_cluster_has_an_administrator_who_grants_and_explains() {
     let [kafka, internal] = free_addresses(2)[..] else { unreachable!() };
     check(&format!("varve security init --port {}", kafka.port()), 0, "varve-cluster/varve.toml");
     check("varve security init", 1, "has the files of a cluster");
-    let packaged =
-        "varve security init other --data /var/lib/varve --no-profile && cat other/*.toml";
-    check(packaged, 0, "data_dir = \"/var/lib/varve/data-1\"");
+    check(
+        "varve security init prod --service --host a.example,b.example --no-profile",
+        0,
+        "a directory for each host",
+    );
+    check("mv prod/ca-key.pem . && varve security init prod", 1, "has the files of a cluster");
+    check("cat prod/b.example/varve.toml", 0, "data_dir = \"/var/lib/varve\"\n");
+    let moved = "sed -i \"s|/etc/varve|$PWD/prod/b.example|\" prod/b.example/varve.toml";
+    check(&format!("{moved} && varve broker --check -c prod/b.example/varve.toml"), 0, "is valid");
+    check("cat prod/prometheus/prometheus.yml", 0, r#"["a.example:9644", "b.example:9644"]"#);
+    check(
+        "grep -c '^    \\(scheme\\|tls_config\\|basic_auth\\):' prod/prometheus/prometheus.yml",
+        0,
+        "3",
+    );
     let sets = [
         format!("listeners.internal.bind={internal}"),
         format!("listeners.internal.advertised={internal}"),
@@ -67,6 +79,7 @@ fn a_new_cluster_has_an_administrator_who_grants_and_explains() {
         0,
         "Read on Group:billing.*",
     );
+    check("varve security user create prometheus --monitor", 0, "Describe on Cluster");
     check("echo a | varve produce orders --command-config java.properties", 0, "offset 0");
     check(
         "varve topic delete orders --command-config java.properties",
