@@ -1,4 +1,5 @@
-# Three brokers, Prometheus and Grafana on one machine. There is no TLS and no login, so all ports are on 127.0.0.1.
+# Three brokers, a schema registry, Prometheus and Grafana on one machine. There is no TLS and no login, so all ports
+# are on 127.0.0.1.
 # Load the image first: docs/tasks/install.md.
 name: varve
 
@@ -19,6 +20,7 @@ x-environment: &environment
   VARVE_LISTENERS__INTERNAL__BIND: 0.0.0.0:9192
   VARVE_HTTP__BIND: 0.0.0.0:9644
   VARVE_HTTP__CONSOLE: "on"
+  VARVE_SCHEMA_REGISTRY__URL: http://registry:8081
   VARVE_SECURITY__ALLOW_INSECURE_KAFKA: "true"
   VARVE_SECURITY__ALLOW_INSECURE_INTERNAL: "true"
   VARVE_SECURITY__ALLOW_INSECURE_HTTP: "true"
@@ -56,6 +58,25 @@ services:
       VARVE_LISTENERS__INTERNAL__ADVERTISED: broker-3:9192
     ports: ["127.0.0.1:9094:9094", "127.0.0.1:9646:9644"]
     volumes: ["broker-3:/var/lib/varve"]
+
+  # It stores its schemas in the topic _schemas. Its image has a health check.
+  registry:
+    image: ghcr.io/aiven-open/karapace:6.2.0
+    entrypoint: [python3, -m, karapace]
+    restart: on-failure
+    depends_on:
+      broker-1: {condition: service_healthy}
+      broker-2: {condition: service_healthy}
+      broker-3: {condition: service_healthy}
+    environment:
+      KARAPACE_KARAPACE_REGISTRY: "true"
+      KARAPACE_BOOTSTRAP_URI: broker-1:9092,broker-2:9092,broker-3:9092
+      KARAPACE_REPLICATION_FACTOR: "3"
+      KARAPACE_ADVERTISED_HOSTNAME: registry
+      KARAPACE_ADVERTISED_PROTOCOL: http
+      KARAPACE_HOST: 0.0.0.0
+      KARAPACE_PORT: "8081"
+    ports: ["127.0.0.1:8081:8081"]
 
   prometheus:
     image: prom/prometheus:v3.5.0

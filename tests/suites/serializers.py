@@ -91,16 +91,24 @@ def protobuf(folder):
     value = {"id": 9007199254740993, "state": "SENT", "carrier": {"name": "Post", "depot": {"city": "Bergen"}},
              "stops": [{"city": "Voss"}, {}], "sizes": {"x": 3}, "weights": [0.25, 1.5], "is_free": True, "attempts": 0}
     parcel = Parcel(**value, sent_at={"seconds": 1769817600}, seal=b"\xff\x00")
-    # Karapace stores the map of this serializer as a list of messages.
+    # The map of this serializer appears as a list of messages.
     write("parcels", (IntegerSerializer(), 42), serialized(parcel),
           42, value | {"sent_at": "2026-01-31T00:00:00Z", "seal": "/wA=", "sizes": [{"key": "x", "value": 3}]})
     write("scans", serialized(Label(text="first")), serialized(Parcel.Scan(change=-7)), {"text": "first"}, {"change": -7})
 
 
 def json_schema():
+    def declare(title, kind, **rest):
+        return json.dumps({"$schema": "http://json-schema.org/draft-07/schema#", "title": title, "type": kind, **rest})
+
     # Karapace has no references for JSON Schema.
-    schema = json.dumps({"title": "Payment", "type": "object", "properties": {"amount": {"type": "number"}}})
-    key = JSONSerializer(json.dumps({"title": "Payer", "type": "string"}), registry)
+    if settings["name"] == "karapace":
+        schema = declare("Payment", "object", properties={"amount": {"type": "number"}})
+    else:
+        registry.register_schema("amount", Schema(declare("Amount", "number"), "JSON"))
+        schema = Schema(declare("Payment", "object", properties={"amount": {"$ref": "amount.json"}}), "JSON",
+                        [SchemaReference("amount.json", "amount", 1)])
+    key = JSONSerializer(declare("Payer", "string"), registry)
     write("payments", (key, "ann"), (JSONSerializer(schema, registry), {"amount": 9.5}), "ann", {"amount": 9.5})
 
 
