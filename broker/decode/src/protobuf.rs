@@ -190,7 +190,9 @@ fn parse_file(name: &str, text: &str) -> Result<FileDescriptorProto, Invalid> {
     let mut budget = Budget::new(RECORD_MEMORY_BYTES_MAX);
     measure(&mut &*bytes, Some(&file.descriptor()), 0, &mut budget)?;
     file.merge(&*bytes).map_err(Invalid::malformed)?;
-    clear_options(&mut file.message_type);
+    file.package = file.package.filter(|package| !package.is_empty());
+    file.package.iter().flat_map(|package| package.split('.')).try_for_each(check_name)?;
+    restrict(&mut file.message_type, &file.enum_type)?;
     Ok(file)
 }
 
@@ -252,12 +254,31 @@ fn first_token(text: &str) -> Option<&str> {
     Some(&text[..length.unwrap_or(text.len())])
 }
 
-/// Turns maps into lists of messages. The library trusts the shape of a map's entry, and the
-/// serializers that register descriptors count that entry in their indexes.
-fn clear_options(messages: &mut [DescriptorProto]) {
+/// The library trusts the names in a descriptor, and the shape of a map's entry. So this checks the
+/// names, and turns maps into lists. The serializers that register descriptors count those entries in
+/// their indexes, too.
+fn restrict(
+    messages: &mut [DescriptorProto],
+    enums: &[EnumDescriptorProto],
+) -> Result<(), Invalid> {
+    for declared in enums {
+        check_name(declared.name())?;
+        declared.value.iter().try_for_each(|value| check_name(value.name()))?;
+    }
     for message in messages {
+        check_name(message.name())?;
+        message.field.iter().try_for_each(|field| check_name(field.name()))?;
         message.options = None;
-        clear_options(&mut message.nested_type);
+        restrict(&mut message.nested_type, &message.enum_type)?;
+    }
+    Ok(())
+}
+
+fn check_name(name: &str) -> Result<(), Invalid> {
+    match !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    {
+        true => Ok(()),
+        false => Err(Invalid::malformed(format!("{name:?} is no valid name"))),
     }
 }
 

@@ -252,7 +252,7 @@ fn protobuf_takes_a_descriptor_in_base64() {
 
     // No text gives most of these descriptors. None may panic.
     for (position, byte) in
-        (0..descriptor.len()).flat_map(|at| [0, 3, 10, 11, 14, b'.'].map(|byte| (at, byte)))
+        (0..descriptor.len()).flat_map(|at| (0..15).chain(*b".EMp").map(move |byte| (at, byte)))
     {
         let mut changed = descriptor.clone();
         changed[position] = byte;
