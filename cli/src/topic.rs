@@ -20,6 +20,7 @@ use super::table::{Cell, Table};
 use super::{positions, purge};
 
 mod describe;
+mod discard;
 
 /// The commands about topics.
 #[derive(Debug, Subcommand)]
@@ -42,6 +43,8 @@ pub(crate) enum TopicCommand {
     Delete(DeleteArgs),
     /// Delete the oldest records of a topic, up to an offset or a time
     TrimPrefix(TrimPrefixArgs),
+    /// Delete the records of a partition up to the last corrupt one, if no replica can repair them
+    DiscardCorrupt(discard::DiscardArgs),
     /// Produce records (same as varve produce)
     Produce(super::produce::ProduceArgs),
     /// Consume records (same as varve consume)
@@ -190,6 +193,7 @@ pub(crate) async fn run(
         TopicCommand::AddPartitions(arguments) => add_partitions(connection, arguments).await,
         TopicCommand::Delete(arguments) => delete(connection, arguments).await,
         TopicCommand::TrimPrefix(arguments) => trim_prefix(connection, arguments).await,
+        TopicCommand::DiscardCorrupt(arguments) => discard::run(connection, arguments).await,
         TopicCommand::Produce(arguments) => super::produce::run(connection, arguments).await,
         TopicCommand::Consume(arguments) => super::consume::run(connection, arguments).await,
     }

@@ -14,12 +14,14 @@ use varve_protocol::messages::create_topics::CreatableReplicaAssignment;
 
 use super::damaged_disks::{OLD_RECORDS, RECORDS, TOPIC, back_up, check_records, write};
 use super::{
-    compare_replicas, connect_to, create, data, order, produce_all, restart, start, varve,
+    compare_replicas, connect_to, create, data, order, order_json, produce_all, restart, start,
+    try_order, varve,
 };
 use crate::files::{files_below, find_record, flip_bit, position_of, restore};
 
 /// The record that the tests corrupt.
 const CORRUPT: usize = 12;
+const DISCARD: [&str; 6] = ["topic", "discard-corrupt", TOPIC, "-p", "0", "--yes"];
 
 #[test]
 fn start_the_broker_and_remove_nothing() {
@@ -82,10 +84,29 @@ fn seek_past_lost_records_or_delete_them() {
     wait_for_corrupt_message(&cluster, 1);
     wait_for_warning(&cluster, "has unreadable records in 1 partition");
     check_records(&cluster, CORRUPT + 1..RECORDS);
-    let offset = (CORRUPT + 1).to_string();
-    order(&cluster, &["topic", "trim-prefix", TOPIC, "-p", "0", "--offset", &offset]);
-    assert_eq!(connect_to(&cluster, 1).offset_at(TOPIC, 0, -2).unwrap().to_string(), offset);
+    let (has_succeeded, text) = try_order(&cluster, &DISCARD[..5]);
+    assert!(!has_succeeded && text.contains("loses 13 records"), "{text}");
+    assert!(order(&cluster, &DISCARD).contains("now starts at offset 13"));
+    assert!(order(&cluster, &DISCARD).contains("has no corrupt records"));
     check_records(&cluster, CORRUPT + 1..RECORDS + 1);
+}
+
+#[test]
+fn a_compacted_topic_keeps_its_settings_when_it_discards_corrupt_records() {
+    let (mut cluster, data) = stopped_single_broker();
+    corrupt_record(&data);
+    cluster.restart_all();
+    let settings = ["--set=cleanup.policy=compact", "--set=retention.ms=1", "--yes"];
+    order(&cluster, &[&["topic", "alter-config", TOPIC], &settings[..]].concat());
+    let describe = || {
+        order_json(&cluster, &["topic", "describe", TOPIC, "--print-configs"])[0]["configs"].take()
+    };
+    let before = describe();
+    assert_eq!(before[0]["value"], "compact");
+    assert!(order(&cluster, &DISCARD).contains("now starts at offset 13"));
+    assert_eq!(describe(), before);
+    let (code, ..) = connect_to(&cluster, 1).fetch(TOPIC, 0, 13, 100).unwrap();
+    assert_eq!(code, ErrorCode::None);
 }
 
 #[test]
@@ -96,6 +117,8 @@ fn start_the_other_brokers_that_have_replicas() {
     cluster.wait_for_isr(TOPIC, 0, 1);
     corrupt_record(&data(&cluster, 2));
     wait_for_corrupt_message(&cluster, 2);
+    let (has_succeeded, text) = try_order(&cluster, &DISCARD);
+    assert!(!has_succeeded && text.contains("broker 3 is down"), "{text}");
     cluster.broker(3).restart();
     check_records(&cluster, 0..RECORDS);
 }
