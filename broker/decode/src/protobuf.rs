@@ -32,10 +32,13 @@ const MESSAGE_BYTES: usize = 1_024;
 const VALUE_BYTES: usize = 64;
 /// The names between two separators, such as the type and the name of a field.
 const CLAUSE_BYTES_MAX: usize = 1_000;
-/// Only the imports of [`BUILT_IN`] need their paths.
-const PATH_BYTES_MAX: usize = 64;
+/// The name of a file. The library copies it into each of its errors.
+const PATH_BYTES_MAX: usize = 255;
+/// The name of the schema itself, which no import can have.
+const ROOT_FILE: &str = "/schema";
 /// The member with the encoded fields that the schema lacks. No field can have this name.
 const UNKNOWN_FIELDS: &str = "@unknown";
+const BYTE_ORDER_MARK: char = '\u{feff}';
 /// The years 1 to 9999, which a `google.protobuf.Timestamp` may have.
 const TIMESTAMP_SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_300_800;
 
@@ -95,15 +98,13 @@ impl ProtobufSchema {
         references: &[Source],
         budget: &mut Budget,
     ) -> Result<Self, Invalid> {
-        // No import can have this name.
-        const NAME: &str = "/schema";
         budget.charge(POOL_BYTES)?;
         let mut pool = DescriptorPool::global();
         for reference in references {
             add_file(&mut pool, &reference.name, &reference.text, budget)?;
         }
-        add_file(&mut pool, NAME, text, budget)?;
-        Ok(Self(pool.get_file_by_name(NAME).expect("it was added")))
+        add_file(&mut pool, ROOT_FILE, text, budget)?;
+        Ok(Self(pool.get_file_by_name(ROOT_FILE).expect("it was added")))
     }
 
     pub(crate) fn decode(&self, mut payload: &[u8]) -> Result<String, Invalid> {
@@ -148,7 +149,16 @@ fn add_file(
     if pool.get_file_by_name(name).is_some() {
         return Ok(());
     }
+    if name.len() > PATH_BYTES_MAX {
+        return Err(Invalid::malformed(format!(
+            "a reference has a name of more than {PATH_BYTES_MAX} bytes"
+        )));
+    }
     let parsed = parse_file(name, text)?;
+    // A record can be a `StringValue`, whose schema declares the types of the pool again.
+    if name == ROOT_FILE && parsed.package() == "google.protobuf" {
+        *pool = DescriptorPool::new();
+    }
     for (path, types) in BUILT_IN {
         if path != name && parsed.dependency.iter().any(|import| import == path) {
             let package = path.rsplit_once('/').map_or("", |(folder, _)| folder).replace('/', ".");
@@ -182,7 +192,7 @@ fn add_file(
 /// returns it unchanged.
 fn parse_file(name: &str, text: &str) -> Result<FileDescriptorProto, Invalid> {
     let Ok(bytes) = STANDARD.decode(text) else {
-        let text = reduce_text(text)?;
+        let text = reduce_text(text.trim_start_matches(BYTE_ORDER_MARK))?;
         check_separators(&text)?;
         return protox_parse::parse(name, &text).map_err(Invalid::malformed);
     };
@@ -192,7 +202,7 @@ fn parse_file(name: &str, text: &str) -> Result<FileDescriptorProto, Invalid> {
     file.merge(&*bytes).map_err(Invalid::malformed)?;
     file.package = file.package.filter(|package| !package.is_empty());
     file.package.iter().flat_map(|package| package.split('.')).try_for_each(check_name)?;
-    restrict(&mut file.message_type, &file.enum_type)?;
+    sanitize_descriptor(&mut file.message_type, &file.enum_type)?;
     Ok(file)
 }
 
@@ -223,6 +233,7 @@ fn reduce_text(mut text: &str) -> Result<String, Invalid> {
         bracket_depth = bracket_depth.saturating_sub(usize::from(token == "]"));
         clause_bytes = match kept {
             ";" | "{" | "}" | "=" | "," | ":" => 0,
+            _ if kept.starts_with(['"', '\'']) => clause_bytes,
             _ => clause_bytes + kept.trim_ascii().len(),
         };
         if clause_bytes > CLAUSE_BYTES_MAX {
@@ -257,7 +268,7 @@ fn first_token(text: &str) -> Option<&str> {
 /// The library trusts the names in a descriptor, and the shape of a map's entry. So this checks the
 /// names, and turns maps into lists. The serializers that register descriptors count those entries in
 /// their indexes, too.
-fn restrict(
+fn sanitize_descriptor(
     messages: &mut [DescriptorProto],
     enums: &[EnumDescriptorProto],
 ) -> Result<(), Invalid> {
@@ -269,7 +280,7 @@ fn restrict(
         check_name(message.name())?;
         message.field.iter().try_for_each(|field| check_name(field.name()))?;
         message.options = None;
-        restrict(&mut message.nested_type, &message.enum_type)?;
+        sanitize_descriptor(&mut message.nested_type, &message.enum_type)?;
     }
     Ok(())
 }
@@ -278,7 +289,7 @@ fn check_name(name: &str) -> Result<(), Invalid> {
     match !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
     {
         true => Ok(()),
-        false => Err(Invalid::malformed(format!("{name:?} is no valid name"))),
+        false => Err(Invalid::malformed(format!("{name:?} is not a valid name"))),
     }
 }
 

@@ -292,6 +292,27 @@ fn protobuf_shows_the_fields_that_the_schema_lacks() {
     check_protobuf(text, &[8, 1, 16, 5], Ok(r#"{"a":1,"@unknown":"EAU="}"#));
 }
 
+/// The library copied the name for each duplicate field, until the broker had no memory left.
+#[test]
+fn protobuf_limits_the_name_of_a_reference() {
+    let text = format!("message M {{ {} }}", "optional Z a = 1;".repeat(10_000));
+    let references = [Source { name: "n".repeat(100_000), text }];
+    check("PROTOBUF", "message Q {}", &references, &[0], Err("more than 255 bytes"));
+}
+
+#[test]
+fn protobuf_takes_unusual_files() {
+    let wrapper =
+        "syntax = 'proto3'; package google.protobuf; message StringValue { string value = 1; }";
+    check_protobuf(wrapper, b"\x0a\x01a", Ok(r#"{"value":"a"}"#));
+    check_protobuf("\u{feff}message M {}", &[], Ok("{}"));
+    check_protobuf(
+        &format!("option o = {}; message M {{}}", "'a line'\n".repeat(1_000)),
+        &[],
+        Ok("{}"),
+    );
+}
+
 #[test]
 fn protobuf_opens_no_imports() {
     let text = "import 'src/testdata/absent.proto'; import 'Cargo.toml'; import 'confluent/meta.proto'; \
