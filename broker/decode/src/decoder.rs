@@ -168,8 +168,9 @@ fn topic_of(subject: &str) -> &str {
     subject.rsplit_once('-').map_or(subject, |(topic, _)| topic)
 }
 
+/// A mirror, or a topic for dead letters, usually has the name of its source in its own.
 fn is_for_keys(subject: &str, topic: &str) -> bool {
-    subject.rsplit_once('-').is_none_or(|(named, rest)| named == topic && rest != "value")
+    subject.rsplit_once('-').is_none_or(|(named, rest)| topic.contains(named) && rest != "value")
 }
 
 fn integer(bytes: &[u8]) -> Option<Decoded> {
