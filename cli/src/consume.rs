@@ -22,7 +22,7 @@ use super::name_filter::matching;
 use super::offsets::{OffsetRange, Position};
 use super::output::{print_note, quiet_pipe};
 use super::positions;
-use super::style::one_line;
+use super::style::escape_json;
 
 /// How often the command checks for the end of a range while no records arrive.
 const END_CHECK: Duration = Duration::from_millis(100);
@@ -425,11 +425,7 @@ impl Printer {
                 return Ok(());
             }
         };
-        // JSON need not escape the control characters from U+0080 on, but a terminal obeys them.
-        if out[start..].contains(&0xc2) {
-            let line = one_line(&String::from_utf8_lossy(&out[start..]).replace('\t', " "));
-            out.splice(start.., line.into_bytes());
-        }
+        escape_json(out, start);
         out.push(b'\n');
         written.map_err(CliError::failed)
     }

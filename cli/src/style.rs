@@ -61,6 +61,16 @@ pub(crate) fn one_line(text: &str) -> String {
     escape(text, |_| false)
 }
 
+/// Escapes the rest of the control characters in the JSON from `start` on. JSON allows those from
+/// U+007F on, but a terminal obeys them.
+pub(crate) fn escape_json(out: &mut Vec<u8>, start: usize) {
+    let json = &out[start..];
+    if !json.is_ascii() || json.contains(&0x7f) {
+        let escaped = escape(&String::from_utf8_lossy(json), |rest| rest.starts_with('\t'));
+        out.splice(start.., escaped.into_bytes());
+    }
+}
+
 fn escape(text: &str, is_kept: impl Fn(&str) -> bool) -> String {
     let mut escaped = String::with_capacity(text.len());
     for (index, character) in text.char_indices() {
@@ -84,6 +94,17 @@ fn colours_are_wanted() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_has_no_control_characters() {
+        for (character, expected) in
+            [('\u{7f}', "\\u007f"), ('\u{9b}', "\\u009b"), ('\u{202e}', "\\u202e"), ('ä', "ä")]
+        {
+            let mut out = format!("\n[\t\"{character}\"]").into_bytes();
+            escape_json(&mut out, 1);
+            assert_eq!(out, format!("\n[\t\"{expected}\"]").as_bytes());
+        }
+    }
 
     #[test]
     fn only_own_colours_reach_the_terminal() {
