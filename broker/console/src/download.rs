@@ -22,7 +22,7 @@ use crate::widgets::url;
 const FILE_BYTES_MAX: usize = 12 << 20;
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct RecordPositions {
+pub(crate) struct RecordPlaces {
     /// Partitions and offsets, such as `0:17,1:4`.
     records: String,
 }
@@ -45,7 +45,7 @@ pub(crate) fn records_url(topic: &str, places: impl Iterator<Item = (i32, i64)>)
 pub(crate) async fn records(
     Extension(visit): Extension<Visit>,
     Path(topic): Path<String>,
-    Query(RecordPositions { records }): Query<RecordPositions>,
+    Query(RecordPlaces { records }): Query<RecordPlaces>,
 ) -> Result<Response, Page> {
     let parse = |place: &str| {
         let (partition, offset) = place.split_once(':')?;
