@@ -115,7 +115,7 @@ impl Loaded {
         let sections = [
             (
                 "Check these keys, which fit only the machine that has converted the file:",
-                &self.kafka.keys_of_machine,
+                &self.kafka.host_specific_keys,
             ),
             ("These listeners accept other machines without TLS:", &self.kafka.plaintext_listeners),
             ("These properties of Kafka have no effect in varve:", &self.kafka.ignored),
@@ -251,8 +251,8 @@ impl Sources {
         loader.finish(translation)
     }
 
-    /// Loads only the HTTP port, for a health check. That lacks the variables which a start script
-    /// adds, so the other keys need not fit together.
+    /// Loads only the HTTP port, for a health check. A health check lacks the variables that a start
+    /// script adds, so the other keys need not fit together.
     ///
     /// # Errors
     /// [`ConfigError`] if a source is unreadable, or has an invalid key or value.
@@ -502,7 +502,7 @@ impl Loader {
     }
 }
 
-/// Each item of `cluster.settings` is a key of its own, so a later source replaces only those that it names.
+/// A later source replaces only the items of `cluster.settings` that it names.
 fn keep_other_settings(settings: &mut Vec<String>, mut earlier: Vec<String>) {
     let name = |item: &str| item.split('=').next().map(|name| name.trim().to_owned());
     earlier.retain(|old| settings.iter().all(|new| name(new) != name(old)));

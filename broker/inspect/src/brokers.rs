@@ -60,7 +60,7 @@ impl Facts {
             brokers.filter_map(|broker| self.absence(broker).or_else(|| self.sickness(broker)));
         let is_down =
             |id| self.overview.brokers.iter().any(|broker| broker.id == id && broker.is_fenced);
-        // The name of a container ends with it, so DNS is the first cause only for a broker that runs.
+        // DNS drops the name of a stopped container, so it comes first only for a running broker.
         let of_running = self.failed_lookup(&is_wanted, |id| !is_down(id));
         let of_absent = self.failed_lookup(&is_wanted, is_down).filter(|_| of_running.is_none());
         of_running

@@ -271,12 +271,12 @@ impl Translation {
         self.set(&format!("listeners.{name}.bind"), SocketAddr::new(ip, bound.port), source);
         let is_looked_up = !["", "localhost"].contains(&bound.host.as_str())
             && bound.host.parse::<IpAddr>().is_err();
-        for (key, is_of_machine) in
+        for (key, is_host_specific) in
             [("bind", is_looked_up), ("advertised", advertised.is_wildcard())]
         {
             self.notes
-                .keys_of_machine
-                .extend(is_of_machine.then(|| format!("listeners.{name}.{key}")));
+                .host_specific_keys
+                .extend(is_host_specific.then(|| format!("listeners.{name}.{key}")));
         }
         // Port 0 is known only after the start.
         if advertised.port != 0 {

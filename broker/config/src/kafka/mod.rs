@@ -171,7 +171,7 @@ pub struct KafkaNotes {
     /// The listeners that other machines may reach without TLS, because Kafka's configuration says so.
     pub plaintext_listeners: Vec<String>,
     /// The keys that have the name or an address of the machine that has translated them.
-    pub keys_of_machine: Vec<String>,
+    pub host_specific_keys: Vec<String>,
 }
 
 /// The keys of varve that stand for the properties of a Kafka broker.

@@ -38,7 +38,7 @@ impl Broker {
         conditions.extend(self.only_replica());
         let lookups =
             self.forwarder.iter().flat_map(|forwarder| forwarder.peers().lookup_failures());
-        // The name of a container ends with it, which is no second problem.
+        // DNS drops the name of a stopped container, which is not a second problem.
         let image = self.metadata.image();
         let lookups =
             lookups.filter(|(id, _)| image.broker(*id).is_none_or(|broker| !broker.is_fenced));
