@@ -226,7 +226,8 @@ impl Translation {
             }
         }
         let retention = ["ms", "minutes", "hours"].map(|unit| format!("log.retention.{unit}"));
-        if let Some(retention) = retention.iter().find_map(|name| properties.by_name.get(name))
+        let applied = retention.iter().find(|name| properties.value(name).is_some());
+        if let Some(retention) = applied.and_then(|name| properties.by_name.get(name))
             && retention.value.parse() == Ok(0)
         {
             self.problems.push(retention.problem(
