@@ -23,6 +23,12 @@ pub(crate) fn write_private(path: &Path, content: impl AsRef<[u8]>) -> Result<()
     written.map_err(failed_at(path))
 }
 
+/// Copies files from one directory to another one, which it creates if necessary.
+pub(crate) fn copy_private(from: &Path, to: &Path, names: &[&str]) -> Result<(), CliError> {
+    create_private_directory(to)?;
+    names.iter().try_for_each(|name| write_private(&to.join(name), std::fs::read(from.join(name))?))
+}
+
 /// Changes who may use a file or a directory, and keeps the other bits of its mode.
 pub(crate) fn set_access(path: &Path, access: u32) -> std::io::Result<()> {
     let mode = path.metadata()?.permissions().mode();

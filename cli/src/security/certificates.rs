@@ -12,7 +12,7 @@ use varve_server::certificate_hosts;
 
 use crate::clock;
 use crate::exit::CliError;
-use crate::files::{create_private_directory, set_access, write_private};
+use crate::files::{copy_private, create_private_directory, set_access, write_private};
 use crate::output::print_text;
 
 /// Maximum number of brokers that get a certificate.
@@ -96,7 +96,17 @@ pub(super) fn run(command: &CertCommand) -> Result<(), CliError> {
         }
         None => authority.issue(&file, name, &[], &[ClientAuth])?,
     }
-    print_text(&format!("Wrote {file} and {} to {}.", key_file(&file), directory.display()))
+    let key = key_file(&file);
+    print_text(&format!("Wrote {file} and {key} to {}.", directory.display()))?;
+    let hosts = std::fs::read_dir(directory.join(HOSTS)).into_iter().flatten().flatten();
+    for own in hosts.map(|entry| entry.path()).filter(|own| own.join(&file).exists()) {
+        copy_private(directory, &own, &[&file, &key])?;
+        print_text(&format!(
+            "Also wrote them to {}. Copy them to that host, for the user varve.",
+            own.display()
+        ))?;
+    }
+    Ok(())
 }
 
 fn dev_ca(arguments: &DevCaArgs) -> Result<(), CliError> {
@@ -161,6 +171,8 @@ pub(crate) const CA: &str = "ca.pem";
 pub(super) const CA_KEY: &str = "ca-key.pem";
 /// File with the password of the first administrator, beside the CA of a cluster.
 pub(super) const PASSWORD_FILE: &str = "admin-password";
+/// Directory with the files of each host, from `init --service`.
+pub(super) const HOSTS: &str = "hosts";
 /// File with a certificate that all brokers can present to clients.
 const BROKER: &str = "broker.pem";
 const CLIENT: &str = "client.pem";

@@ -7,12 +7,15 @@ use std::path::{Path, PathBuf};
 use rand::distr::{Alphanumeric, SampleString};
 use varve_config::{BrokerConfig, Voter};
 
-use super::certificates::{Authority, CA, CA_KEY, PASSWORD_FILE, broker_file, host, key_file};
+use super::certificates::{
+    Authority, CA, CA_KEY, HOSTS, PASSWORD_FILE, broker_file, host, key_file,
+};
 use super::names::quoted;
 use crate::exit::CliError;
-use crate::files::{create_private_directory, write_private};
+use crate::files::{copy_private, create_private_directory, write_private};
 use crate::generate::{ALERT_RULES, secure_prometheus_config};
-use crate::output::print_text;
+use crate::machine::this_machine;
+use crate::output::{print_note, print_text};
 use crate::profile::{Profile, Profiles};
 
 const ADMIN: &str = "admin";
@@ -30,7 +33,7 @@ pub(crate) struct InitArgs {
     /// Directory for the files; without --service, it has the same path on all machines
     #[arg(value_name = "DIR", default_value = "varve-cluster")]
     directory: PathBuf,
-    /// For the systemd service: also write what each host needs in /etc/varve to DIR/HOST
+    /// For the systemd service: also write what each host needs in /etc/varve to DIR/hosts/HOST
     #[arg(long, conflicts_with = "nodes")]
     service: bool,
     /// Host name or IP address of a broker; repeat it for each broker
@@ -165,29 +168,31 @@ fn write_in_place(directory: &Path, brokers: &[Broker<'_>]) -> Result<String, Cl
 
 /// Writes a directory for each host. Returns the next steps.
 fn write_for_service(directory: &Path, brokers: &[Broker<'_>]) -> Result<String, CliError> {
+    let resolve = this_machine().resolve;
     for broker in brokers {
-        let own = directory.join(broker.host);
+        if resolve(broker.host).is_none() {
+            print_note(&format!(
+                "warning: failed to look up {}; if the name is wrong, start over before a broker runs",
+                broker.host
+            ));
+        }
+        let own = directory.join(HOSTS).join(broker.host);
         let certificate = broker_file(broker.id);
-        copy_files(directory, &own, &[CA, PASSWORD_FILE, &certificate, &key_file(&certificate)])?;
+        copy_private(directory, &own, &[CA, PASSWORD_FILE, &certificate, &key_file(&certificate)])?;
         let config = broker.config(Path::new(SERVICE_FILES), SERVICE_DATA.into(), brokers);
         write_private(&own.join("varve.toml"), config.to_text())?;
     }
     Ok(format!(
-        "It has a directory for each host.\nCopy its files to {SERVICE_FILES} there, give them to the user varve, and start the service.\n"
+        "Below {HOSTS}, there is a directory for each host.\nCopy its files to {SERVICE_FILES} there, give them to the user varve, and start the service.\n"
     ))
 }
 
 fn write_for_prometheus(directory: &Path, brokers: &[Broker<'_>]) -> Result<(), CliError> {
     let own = directory.join(PROMETHEUS);
     let targets: Vec<_> = brokers.iter().map(|broker| broker.address(HTTP_OFFSET)).collect();
-    copy_files(directory, &own, &[CA])?;
+    copy_private(directory, &own, &[CA])?;
     write_private(&own.join("prometheus.yml"), secure_prometheus_config(&targets))?;
     write_private(&own.join("alerts.yml"), ALERT_RULES)
-}
-
-fn copy_files(from: &Path, to: &Path, names: &[&str]) -> Result<(), CliError> {
-    create_private_directory(to)?;
-    names.iter().try_for_each(|name| write_private(&to.join(name), std::fs::read(from.join(name))?))
 }
 
 struct Broker<'a> {

@@ -46,10 +46,21 @@ fn a_new_cluster_has_an_administrator_who_grants_and_explains() {
         0,
         "a directory for each host",
     );
+    let renewal = "varve security cert issue prod --broker 2 --host b.example";
+    check(
+        &format!("{renewal} && cmp prod/broker-2.pem prod/hosts/b.example/broker-2.pem"),
+        0,
+        "Copy them",
+    );
     check("mv prod/ca-key.pem . && varve security init prod", 1, "has the files of a cluster");
-    check("cat prod/b.example/varve.toml", 0, "data_dir = \"/var/lib/varve\"\n");
-    let moved = "sed -i \"s|/etc/varve|$PWD/prod/b.example|\" prod/b.example/varve.toml";
-    check(&format!("{moved} && varve broker --check -c prod/b.example/varve.toml"), 0, "is valid");
+    check("cat prod/hosts/b.example/varve.toml", 0, "data_dir = \"/var/lib/varve\"\n");
+    let moved =
+        "sed -i \"s|/etc/varve|$PWD/prod/hosts/b.example|\" prod/hosts/b.example/varve.toml";
+    check(
+        &format!("{moved} && varve broker --check -c prod/hosts/b.example/varve.toml"),
+        0,
+        "is valid",
+    );
     check("cat prod/prometheus/prometheus.yml", 0, r#"["a.example:9644", "b.example:9644"]"#);
     check(
         "grep -c '^    \\(scheme\\|tls_config\\|basic_auth\\):' prod/prometheus/prometheus.yml",
