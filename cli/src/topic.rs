@@ -43,7 +43,7 @@ pub(crate) enum TopicCommand {
     Delete(DeleteArgs),
     /// Delete the oldest records of a topic, up to an offset or a time
     TrimPrefix(TrimPrefixArgs),
-    /// Delete the records of a partition up to the last corrupt one, if no replica can repair them
+    /// Delete the records up to the last corrupt one, in a partition with one replica
     DiscardCorrupt(discard::DiscardArgs),
     /// Produce records (same as varve produce)
     Produce(super::produce::ProduceArgs),

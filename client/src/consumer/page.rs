@@ -1,7 +1,8 @@
 //! One fetch from one partition, for tools that look at records without consuming them.
 
 use varve_protocol::messages::FetchRequest;
-use varve_protocol::messages::fetch::{FetchPartition, FetchTopic};
+use varve_protocol::messages::fetch::{FetchPartition, FetchTopic, PartitionData};
+use varve_protocol::records::Batches;
 
 use super::chunk::{Chunk, ReadError, Reading};
 use super::partition_index::PartitionIndex;
@@ -12,6 +13,7 @@ use crate::net::Target;
 use crate::record::{ConsumerRecord, TopicPartition};
 
 const WHAT: &str = "reading records";
+const READ_UNCOMMITTED: i8 = 0;
 const READ_COMMITTED: i8 = 1;
 /// A page ends after the batch with which this much has been decompressed.
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
@@ -68,39 +70,7 @@ impl Client {
         offset: i64,
         bytes_max: i32,
     ) -> Result<RecordPage, AdminError> {
-        let request = |_version| {
-            let partition = FetchPartition {
-                partition: at.partition,
-                fetch_offset: offset,
-                partition_max_bytes: bytes_max,
-                ..Default::default()
-            };
-            let topic_id = self.cluster().metadata().topic(&at.topic).map(|topic| topic.id);
-            let topic = FetchTopic {
-                topic: at.topic.to_string(),
-                topic_id: topic_id.unwrap_or_default(),
-                partitions: vec![partition],
-            };
-            FetchRequest {
-                isolation_level: READ_COMMITTED,
-                topics: vec![topic],
-                ..Default::default()
-            }
-        };
-        let target = Target::Leader { topic: &at.topic, partition: at.partition };
-        let admin = self.admin();
-        let fetched = admin.call(WHAT, target, request, |response, _| {
-            let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
-            let data = partitions.next().unwrap_or_default();
-            let code = if response.error_code == 0 { data.error_code } else { response.error_code };
-            let topic = Some(at.topic.to_string());
-            let partition = Some(at.partition);
-            match check(WHAT, code, None, ErrorContext { topic, partition, ..Default::default() }) {
-                Ok(()) => Ok(ResponseOutcome::Done(data)),
-                Err(error) => again_or(error, code),
-            }
-        });
-        let data = fetched.await?;
+        let data = self.fetch_once(at, offset, bytes_max, READ_COMMITTED).await?;
         let aborted = data.aborted_transactions.iter().flatten();
         let mut aborted: Vec<_> = aborted.map(|one| (one.producer_id, one.first_offset)).collect();
         aborted.sort_by_key(|(_, first_offset)| *first_offset);
@@ -118,5 +88,61 @@ impl Client {
         let reading =
             Reading::new(chunk, true).limited(RecordPage::HEADERS_MAX, DECOMPRESSED_BYTES_MAX);
         Ok(RecordPage { size_bytes, reading })
+    }
+
+    /// Lets the leader verify about `bytes_max` from an offset, also in open and aborted
+    /// transactions. Returns the offset after these records.
+    ///
+    /// # Errors
+    /// As [`Self::read_records`]. The code is `CorruptMessage` if the first batch is corrupt, and no
+    /// other replica is in sync.
+    pub async fn verify_records(
+        &self,
+        at: &TopicPartition,
+        offset: i64,
+        bytes_max: i32,
+    ) -> Result<i64, AdminError> {
+        let data = self.fetch_once(at, offset, bytes_max, READ_UNCOMMITTED).await?;
+        let batches = Batches::new(data.records.to_bytes().expect("a response is in memory"));
+        let last = batches.map_while(Result::ok).last();
+        Ok(last.map_or(offset, |batch| batch.header().next_offset().0))
+    }
+
+    async fn fetch_once(
+        &self,
+        at: &TopicPartition,
+        offset: i64,
+        bytes_max: i32,
+        isolation_level: i8,
+    ) -> Result<PartitionData, AdminError> {
+        let request = |_version| {
+            let partition = FetchPartition {
+                partition: at.partition,
+                fetch_offset: offset,
+                partition_max_bytes: bytes_max,
+                ..Default::default()
+            };
+            let topic_id = self.cluster().metadata().topic(&at.topic).map(|topic| topic.id);
+            let topic = FetchTopic {
+                topic: at.topic.to_string(),
+                topic_id: topic_id.unwrap_or_default(),
+                partitions: vec![partition],
+            };
+            FetchRequest { isolation_level, topics: vec![topic], ..Default::default() }
+        };
+        let target = Target::Leader { topic: &at.topic, partition: at.partition };
+        let admin = self.admin();
+        let fetched = admin.call(WHAT, target, request, |response, _| {
+            let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
+            let data = partitions.next().unwrap_or_default();
+            let code = if response.error_code == 0 { data.error_code } else { response.error_code };
+            let topic = Some(at.topic.to_string());
+            let partition = Some(at.partition);
+            match check(WHAT, code, None, ErrorContext { topic, partition, ..Default::default() }) {
+                Ok(()) => Ok(ResponseOutcome::Done(data)),
+                Err(error) => again_or(error, code),
+            }
+        });
+        fetched.await
     }
 }

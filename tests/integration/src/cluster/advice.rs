@@ -14,8 +14,8 @@ use varve_protocol::messages::create_topics::CreatableReplicaAssignment;
 
 use super::damaged_disks::{OLD_RECORDS, RECORDS, TOPIC, back_up, check_records, write};
 use super::{
-    compare_replicas, connect_to, create, data, order, order_json, produce_all, restart, start,
-    try_order, varve,
+    compare_replicas, connect_to, create, data, order, produce_all, restart, start, try_order,
+    varve,
 };
 use crate::files::{files_below, find_record, flip_bit, position_of, restore};
 
@@ -92,19 +92,23 @@ fn seek_past_lost_records_or_delete_them() {
 }
 
 #[test]
-fn a_compacted_topic_keeps_its_settings_when_it_discards_corrupt_records() {
+fn a_compacted_topic_accepts_only_a_trim_of_corrupt_records() {
     let (mut cluster, data) = stopped_single_broker();
     corrupt_record(&data);
     cluster.restart_all();
-    let settings = ["--set=cleanup.policy=compact", "--set=retention.ms=1", "--yes"];
-    order(&cluster, &[&["topic", "alter-config", TOPIC], &settings[..]].concat());
-    let describe = || {
-        order_json(&cluster, &["topic", "describe", TOPIC, "--print-configs"])[0]["configs"].take()
+    order(&cluster, &["topic", "alter-config", TOPIC, "--set=cleanup.policy=compact", "--yes"]);
+    let check_rejected = |offset| {
+        let (has_succeeded, text) =
+            try_order(&cluster, &["topic", "trim-prefix", TOPIC, "-o", offset]);
+        assert!(!has_succeeded && text.contains("needs delete in cleanup.policy"), "{text}");
     };
-    let before = describe();
-    assert_eq!(before[0]["value"], "compact");
+    wait_for_warning(&cluster, "has unreadable records");
+    check_rejected("0");
     assert!(order(&cluster, &DISCARD).contains("now starts at offset 13"));
-    assert_eq!(describe(), before);
+    wait_for("a healthy log", PATIENCE, || {
+        (!order(&cluster, &["cluster", "health"]).contains("unreadable")).then_some(())
+    });
+    check_rejected("15");
     let (code, ..) = connect_to(&cluster, 1).fetch(TOPIC, 0, 13, 100).unwrap();
     assert_eq!(code, ErrorCode::None);
 }
@@ -118,7 +122,7 @@ fn start_the_other_brokers_that_have_replicas() {
     corrupt_record(&data(&cluster, 2));
     wait_for_corrupt_message(&cluster, 2);
     let (has_succeeded, text) = try_order(&cluster, &DISCARD);
-    assert!(!has_succeeded && text.contains("broker 3 is down"), "{text}");
+    assert!(!has_succeeded && text.contains("another replica may repair"), "{text}");
     cluster.broker(3).restart();
     check_records(&cluster, 0..RECORDS);
 }
