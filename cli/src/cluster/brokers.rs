@@ -215,7 +215,7 @@ async fn decommission(
 
 /// False once the broker is removed. Fails if another command has taken the drain back.
 async fn is_still_drained(admin: &Admin, id: i32) -> Result<bool, CliError> {
-    match admin.describe_all_brokers().await?.brokers.iter().find(|broker| broker.id == id) {
+    match admin.describe_current_brokers().await?.brokers.iter().find(|broker| broker.id == id) {
         Some(broker) if !broker.is_drained => {
             Err(CliError::failed(format!("broker {id} was recommissioned in the meantime")))
         }

@@ -90,12 +90,28 @@ impl Admin {
     /// # Errors
     /// The broker's rejection, or a failed request.
     pub async fn describe_all_brokers(&self) -> Result<ClusterDescription, AdminError> {
+        self.describe_brokers_at(Target::Any).await
+    }
+
+    /// As [`Self::describe_all_brokers`], but asks the controller. Another broker may not have a
+    /// change yet that the controller has confirmed.
+    ///
+    /// # Errors
+    /// The controller's rejection, or a failed request.
+    pub async fn describe_current_brokers(&self) -> Result<ClusterDescription, AdminError> {
+        self.describe_brokers_at(Target::Controller).await
+    }
+
+    async fn describe_brokers_at(
+        &self,
+        target: Target<'_>,
+    ) -> Result<ClusterDescription, AdminError> {
         const WHAT: &str = "describing the brokers";
         let request = |_version| DescribeClusterRequest {
             include_fenced_brokers: true,
             ..Default::default()
         };
-        self.call(WHAT, Target::Any, request, |response, _| {
+        self.call(WHAT, target, request, |response, _| {
             let message = response.error_message.as_deref();
             check(WHAT, response.error_code, message, ErrorContext::default())?;
             let brokers = response.brokers.into_iter().map(|broker| BrokerDescription {
