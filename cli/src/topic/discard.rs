@@ -71,9 +71,8 @@ async fn check_remedy(admin: &Admin, at: &TopicPartition) -> Result<(), CliError
     let numbers: Vec<_> = topic.partitions.iter().map(|partition| partition.partition).collect();
     positions::check_partitions(&at.topic, &numbers, &[at.partition])?;
     let configs = admin.describe_config(&ConfigResource::Topic(at.topic.to_string())).await?;
-    let is_on = |name: &str| {
-        configs.iter().any(|entry| entry.name == name && entry.value.as_deref() == Some("true"))
-    };
+    let value = |name: &str| configs.iter().find(|entry| entry.name == name)?.value.as_deref();
+    let is_on = |name: &str| value(name) == Some("true");
     let has_copies = topic
         .partitions
         .iter()
@@ -92,6 +91,11 @@ async fn check_remedy(admin: &Admin, at: &TopicPartition) -> Result<(), CliError
         (
             "an internal topic cannot be trimmed",
             "restore the segment file, or the cluster, from a backup",
+        )
+    } else if value("cleanup.policy") == Some("compact") {
+        (
+            "a topic that is only compacted cannot be trimmed",
+            "see \"In a compacted topic\" in docs/tasks/recovery/corrupt-data.md",
         )
     } else if is_on("deletion.protection") {
         ("the topic is protected", "set deletion.protection=false first")

@@ -92,23 +92,27 @@ fn seek_past_lost_records_or_delete_them() {
 }
 
 #[test]
-fn a_compacted_topic_accepts_only_a_trim_of_corrupt_records() {
+fn a_compacted_topic_with_corrupt_records_needs_another_policy_for_a_trim() {
     let (mut cluster, data) = stopped_single_broker();
     corrupt_record(&data);
     cluster.restart_all();
-    order(&cluster, &["topic", "alter-config", TOPIC, "--set=cleanup.policy=compact", "--yes"]);
-    let check_rejected = |offset| {
-        let (has_succeeded, text) =
-            try_order(&cluster, &["topic", "trim-prefix", TOPIC, "-o", offset]);
-        assert!(!has_succeeded && text.contains("needs delete in cleanup.policy"), "{text}");
+    let alter = |settings: &[&str]| {
+        order(&cluster, &[&["topic", "alter-config", TOPIC, "--yes"], settings].concat())
     };
+    alter(&["--set=cleanup.policy=compact"]);
     wait_for_warning(&cluster, "has unreadable records");
-    check_rejected("0");
+    let trim = ["topic", "trim-prefix", TOPIC, "-o", "end", "--yes"];
+    for (command, reason) in [(trim, "needs delete in cleanup.policy"), (DISCARD, "only compacted")]
+    {
+        let (has_succeeded, text) = try_order(&cluster, &command);
+        assert!(!has_succeeded && text.contains(reason), "{text}");
+    }
+    alter(&[
+        "--set=cleanup.policy=compact,delete",
+        "--set=retention.ms=-1",
+        "--set=retention.bytes=-1",
+    ]);
     assert!(order(&cluster, &DISCARD).contains("now starts at offset 13"));
-    wait_for("a healthy log", PATIENCE, || {
-        (!order(&cluster, &["cluster", "health"]).contains("unreadable")).then_some(())
-    });
-    check_rejected("15");
     let (code, ..) = connect_to(&cluster, 1).fetch(TOPIC, 0, 13, 100).unwrap();
     assert_eq!(code, ErrorCode::None);
 }

@@ -125,7 +125,7 @@ async fn begin_topic(
     // The furthest trim of each partition, by the reason for which its records are not kept.
     let mut trims: BTreeMap<_, BTreeMap<PartitionIndex, PartitionTrim>> = BTreeMap::new();
     for wanted in &topic.partitions {
-        let found = match check(broker, &topic.name, wanted).await {
+        let found = match check(broker, &topic.name, wanted) {
             Ok((handle, end)) => {
                 // With the leader epoch in which these records are committed.
                 let trim = partition_trim(&handle, end);
@@ -185,22 +185,21 @@ async fn drop_reason(
 ) -> Option<DropReason> {
     let layers = broker.metadata.layers(image);
     let topic = image.stored_topic(handle.partition().topic_id)?;
+    // Another in-sync replica would repair the log.
+    let is_alone = handle.role().isr.len() == 1;
     let lost = handle.remote().log.lost();
     if layers.topic_values(&topic.configs).integer(UNDO_RETENTION) == 0 {
         Some(DropReason::Expired)
     } else if broker.vitals.disk().space == SpaceLevel::Full {
         Some(DropReason::DiskSpace { broker: broker.metadata.broker_id() })
-    } else if (!lost.is_empty() && lost.start < end) || is_damaged_below(handle, end).await {
+    } else if (!lost.is_empty() && lost.start < end)
+        || (is_alone && handle.first_unreadable().await.is_some_and(|first| first < end))
+    {
         // A trim is the remedy for damage, which would otherwise stay.
         Some(DropReason::Damaged)
     } else {
         None
     }
-}
-
-/// Whether a trim is the remedy for unreadable records. Another in-sync replica would repair them.
-async fn is_damaged_below(handle: &PartitionHandle, end: Offset) -> bool {
-    handle.role().isr.len() == 1 && handle.first_unreadable().await.is_some_and(|first| first < end)
 }
 
 async fn begin_deletion(
@@ -213,7 +212,7 @@ async fn begin_deletion(
 }
 
 /// Returns the partition, and the end of the committed records to delete.
-async fn check(
+fn check(
     broker: &Broker,
     topic: &str,
     wanted: &DeleteRecordsPartition,
@@ -233,14 +232,14 @@ async fn check(
         leader_partition(&image, &broker.partitions, &name, -1)?
     };
     let config = handle.config().ok_or(ErrorCode::NotLeaderOrFollower)?;
-    let high_watermark = handle.high_watermark();
-    let end = if wanted.offset == HIGH_WATERMARK { high_watermark } else { Offset(wanted.offset) };
-    // As in Kafka, a topic that is only compacted deletes records by key. Damage needs a trim.
-    if config.cleanup.compact && !config.cleanup.delete && !is_damaged_below(&handle, end).await {
+    if config.cleanup.compact && !config.cleanup.delete {
+        // Same as in Kafka: a topic that is only compacted deletes records by key.
         return Err(ErrorCode::PolicyViolation);
     }
-    match end {
-        end if (Offset(0)..=high_watermark).contains(&end) => Ok((handle, end)),
+    let high_watermark = handle.high_watermark();
+    match wanted.offset {
+        HIGH_WATERMARK => Ok((handle, high_watermark)),
+        offset if (0..=high_watermark.0).contains(&offset) => Ok((handle, Offset(offset))),
         _ => Err(ErrorCode::OffsetOutOfRange),
     }
 }
