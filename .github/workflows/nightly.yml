@@ -10,18 +10,27 @@ permissions:
   contents: read
 
 jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@v4
+      # `registries` needs Karapace, which a maintainer installs by hand.
+      - id: list
+        run: echo "steps=$(.ci/nightly list | jq -Rnc '[inputs] - ["registries"] + ["advisories"]')" >>"$GITHUB_OUTPUT"
+
   nightly:
+    needs: list
     runs-on: ubuntu-24.04
     timeout-minutes: 270
     strategy:
       fail-fast: false
       matrix:
-        step: [seeds, sabotages, costs, assertions, coverage, release, package, bed, engines, tenants, loom, fuzz, advisories]
+        step: ${{ fromJSON(needs.list.outputs.steps) }}
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
-      - if: matrix.step != 'bed' && matrix.step != 'tenants'
-        run: .ci/nightly ${{ matrix.step }}
-      # The fault bed creates namespaces and mounts file systems. The suite of tenants creates cgroups.
-      - if: matrix.step == 'bed' || matrix.step == 'tenants'
-        run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/nightly ${{ matrix.step }}
+      - uses: mamba-org/setup-micromamba@v2
+      # Many steps create namespaces or cgroups, or mount file systems.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/nightly ${{ matrix.step }}
