@@ -174,7 +174,7 @@ impl World {
         // docs/explanation/guarantees.md: "You give up the promise with `acks=1`,
         // `min.insync.replicas=1`"
         let image = self.invariants.newest.image.clone();
-        for topic in FRAGILE_TOPICS.iter().filter_map(|name| image.topic(name)) {
+        for topic in image.stored_topics().filter(|topic| FRAGILE_TOPICS.contains(&&*topic.name)) {
             for (tp, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
                 if partition.replicas.contains(&machine.id) {
                     self.invariants.end_history(tp);
