@@ -32,6 +32,8 @@ const MESSAGE_BYTES: usize = 1_024;
 const VALUE_BYTES: usize = 64;
 /// The names between two separators, such as the type and the name of a field.
 const CLAUSE_BYTES_MAX: usize = 1_000;
+/// The parser keeps a node or an error of up to 200 bytes for each token. A field has about seven.
+const TOKENS_MAX: usize = 200_000;
 /// The name of a file. The library copies it into each of its errors.
 const PATH_BYTES_MAX: usize = 255;
 /// The name of the schema itself, which no import can have.
@@ -194,6 +196,7 @@ fn parse_file(name: &str, text: &str) -> Result<FileDescriptorProto, Invalid> {
     let Ok(bytes) = STANDARD.decode(text) else {
         let text = reduce_text(text.trim_start_matches(BYTE_ORDER_MARK))?;
         check_separators(&text)?;
+        check_tokens(&text)?;
         return protox_parse::parse(name, &text).map_err(Invalid::malformed);
     };
     let mut file = FileDescriptorProto::default();
@@ -244,6 +247,18 @@ fn reduce_text(mut text: &str) -> Result<String, Invalid> {
         reduced.push_str(kept);
     }
     Ok(reduced)
+}
+
+/// Counts each run of letters, each run of digits, and each other visible character.
+fn check_tokens(text: &str) -> Result<(), Invalid> {
+    let is_letter = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';
+    let runs = text.as_bytes().chunk_by(|left, right| {
+        (is_letter(left) && is_letter(right)) || (left.is_ascii_digit() && right.is_ascii_digit())
+    });
+    match runs.filter(|run| !run[0].is_ascii_whitespace()).count() <= TOKENS_MAX {
+        true => Ok(()),
+        false => Err(Invalid::malformed(format!("it has more than {TOKENS_MAX} tokens"))),
+    }
 }
 
 /// A comment, a string or one character.

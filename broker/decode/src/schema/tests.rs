@@ -191,6 +191,15 @@ fn the_parser_of_protobuf_gets_nothing_long_that_it_would_copy() {
     check_protobuf(&format!("message M {{ extensions {ranges} 1 [{option}]; }}"), &[], Ok("{}"));
 }
 
+/// Regression: the parser kept an error for each invalid token, 400 MB in all.
+#[test]
+fn protobuf_limits_the_number_of_tokens() {
+    for token in ["$", "1a ", "1f", "é"] {
+        let text = format!("{};", token.repeat(300)).repeat(1_000);
+        check_protobuf(&text, &[], Err("more than 200000 tokens"));
+    }
+}
+
 #[test]
 fn protobuf_limits_the_depth_of_a_record() {
     let list = "syntax = 'proto3'; message List { List a = 1; }";
