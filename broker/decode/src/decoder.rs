@@ -168,9 +168,20 @@ fn topic_of(subject: &str) -> &str {
     subject.rsplit_once('-').map_or(subject, |(topic, _)| topic)
 }
 
-/// A mirror, or a topic for dead letters, usually has the name of its source in its own.
 fn is_for_keys(subject: &str, topic: &str) -> bool {
-    subject.rsplit_once('-').is_none_or(|(named, rest)| topic.contains(named) && rest != "value")
+    subject
+        .rsplit_once('-')
+        .is_none_or(|(named, rest)| has_records_of(topic, named) && rest != "value")
+}
+
+/// MirrorMaker names its copy `ALIAS.SOURCE`, and a topic for dead letters usually has a suffix.
+fn has_records_of(topic: &str, source: &str) -> bool {
+    let is_for_dead_letters = |suffix: &str| {
+        let name = suffix.trim_start_matches(['.', '-', '_']);
+        name.eq_ignore_ascii_case("dlq") || name.eq_ignore_ascii_case("dlt")
+    };
+    topic.strip_suffix(source).is_some_and(|alias| alias.is_empty() || alias.ends_with('.'))
+        || topic.strip_prefix(source).is_some_and(is_for_dead_letters)
 }
 
 fn integer(bytes: &[u8]) -> Option<Decoded> {

@@ -44,9 +44,9 @@ fn each_strategy_for_subjects_names_a_topic() {
 
 #[test]
 fn the_schema_of_a_key_belongs_to_no_value_and_no_other_topic() {
-    let subjects = ["a-b-key", "a-b-shop.Id", "shop.Id", "a-b-value", "other-key"];
-    assert_eq!(
-        subjects.map(|subject| is_for_keys(subject, "source.a-b")),
-        [true, true, true, false, false]
-    );
+    let subjects = ["a-b-key", "a-b-shop.Id", "shop.Id", "a-b-value", "a-key", "b-key"];
+    for topic in ["a-b", "source.a-b", "a-b.DLT", "a-b-dlq"] {
+        let found = subjects.map(|subject| is_for_keys(subject, topic));
+        assert_eq!(found, [true, true, true, false, false, false], "{topic}");
+    }
 }
