@@ -235,6 +235,7 @@ pub async fn serve<S: Service>(
 /// Frees unused buffers and checks the certificate files for changes, until it is aborted.
 async fn maintain(memory: MemoryBudget, tls: Option<Arc<TlsPort>>) {
     let mut ticks = tokio::time::interval(MAINTENANCE_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let memory = memory.clone();
