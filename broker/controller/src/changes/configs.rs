@@ -54,14 +54,16 @@ fn apply_operation(
     resource: &ConfigResource,
     records: &[MetadataRecord],
 ) {
-    let before = planning.image.clone();
-    let Some(action) = action_of(&before, resource, records) else {
+    let Some(action) = action_of(planning.image, resource, records) else {
         return planning.apply(records.to_vec());
     };
+    // While a copy of the image exists, each change copies the parts that it touches.
+    let has_topics = planning.image.topics_of(&action).next().is_some();
+    let before = has_topics.then(|| planning.image.clone());
     let operation = planning.record(action.clone());
     planning.apply(records.to_vec());
     let operation = operation.filter(|_| !sabotage::is_on(Sabotage::ForgetFormerRetention));
-    let Some(operation) = operation else { return };
+    let Some((operation, before)) = operation.zip(before) else { return };
     let broker = if let ConfigResource::Broker(id) = resource { Some(*id) } else { None };
     let old_layers = before.config_layers(broker, planning.fixed());
     let after = planning.image.clone();

@@ -18,6 +18,11 @@ impl MetadataHandle {
             ("varve_raft_commit_index", "Index of the last committed entry.", status.commit),
             ("varve_raft_applied_index", "Index of the last applied entry.", self.applied_index()),
             ("varve_raft_last_log_index", "Index of the last entry in the log.", status.last),
+            (
+                "varve_history_operations",
+                "Operations in the history. At its limit, some can no longer be undone.",
+                self.image().history().count() as u64,
+            ),
         ];
         for (name, help, value) in gauges {
             out.family(name, Kind::Gauge, help);

@@ -30,6 +30,11 @@ const WRITTEN_BYTES_PER_REQUEST: u64 = 8 << 10;
 const STEP_ALLOCATIONS_FREE: u64 = 20_000;
 /// For each byte of the largest request.
 const STEP_FACTOR: u64 = 2;
+/// To plan, apply and audit an operation. The controller limits their number in a request.
+const OPERATION_ALLOCATIONS: u64 = 100;
+const OPERATION_BYTES: u64 = 512;
+/// For its event and its entry in the metadata log. Those stay until newer ones replace them.
+const OPERATION_LASTING_BYTES: u64 = 1_024;
 /// Finds work that allocates nothing. It is far above a usual step, because it is not reproducible.
 const STEP_TIME_MAX: Duration = Duration::from_millis(500);
 /// Compared with a broker without state. Each request may add a timer that fires once a second.
@@ -69,6 +74,8 @@ const IDLE_TIME: Duration = Duration::from_secs(1);
 const EXPIRY_TIME: Duration = Duration::from_secs(11 * 60);
 /// One expiry can start the next: of members, then of offsets, then of their group.
 const EXPIRY_ROUNDS: usize = 3;
+/// Longer than the time for which the history lists an operation.
+const HISTORY_TIME: Duration = Duration::from_secs(8 * 24 * 3_600);
 
 pub(crate) struct Check {
     pub(crate) template: Template,
@@ -210,7 +217,8 @@ impl Check {
     fn judge(&self, costs: &Costs, attack: &Meter) -> Vec<String> {
         let request_bytes_max = attack.request_bytes_max;
         let Costs { meter, memory, charges, idle_steps, .. } = costs;
-        let charged_bytes = charges.bytes;
+        let charged_bytes =
+            charges.bytes + (OPERATION_BYTES + OPERATION_LASTING_BYTES) * charges.operation_count;
         let mut findings = Vec::new();
 
         let held_bytes = memory.held_bytes.saturating_sub(self.usual.memory.held_bytes);
@@ -230,7 +238,8 @@ impl Check {
             ));
         }
         let (allocations, task) = meter.largest_step;
-        if allocations > STEP_ALLOCATIONS_FREE + STEP_FACTOR * request_bytes_max {
+        let for_operations = OPERATION_ALLOCATIONS * charges.operation_count;
+        if allocations > STEP_ALLOCATIONS_FREE + STEP_FACTOR * request_bytes_max + for_operations {
             findings.push(format!("large step: {allocations} allocations in \"{task}\""));
         }
         let (time, task) = meter.longest_step;
@@ -378,7 +387,11 @@ fn left_bytes(mut testbed: Testbed) -> u64 {
     testbed.wait(SETTLING_TIME);
     testbed.delete_lasting_state();
     testbed.wait(SETTLING_TIME);
+    let operation_count = testbed.charges().operation_count;
+    testbed.skip(HISTORY_TIME);
+    testbed.wait(SETTLING_TIME);
     // As in Kafka, a fetch session stays until another one needs its place. Only its charge excuses memory.
-    let lasting_bytes = CHARGE_FACTOR * testbed.charges().fetch_session_bytes;
+    let lasting_bytes = CHARGE_FACTOR * testbed.charges().fetch_session_bytes
+        + OPERATION_LASTING_BYTES * operation_count;
     testbed.kill().held_bytes.saturating_sub(lasting_bytes)
 }

@@ -128,6 +128,8 @@ pub(crate) struct Charges {
     pub(crate) bytes: u64,
     /// A part of `bytes`.
     pub(crate) fetch_session_bytes: u64,
+    /// The operations in the history. It has a limit of its own instead of a budget.
+    pub(crate) operation_count: u64,
 }
 
 /// The memory of a broker that has ended.
@@ -238,10 +240,12 @@ impl Testbed {
         let mut charges = Charges::default();
         for line in metrics.lines() {
             let is_budget = line.starts_with("varve_budget_used{") && line.contains("bytes");
+            let value = || line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64;
             if is_budget || line.starts_with("varve_memory_bytes{") {
-                let bytes = line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64;
-                charges.bytes += bytes;
-                charges.fetch_session_bytes += if line.contains("fetch") { bytes } else { 0 };
+                charges.bytes += value();
+                charges.fetch_session_bytes += if line.contains("fetch") { value() } else { 0 };
+            } else if line.starts_with("varve_history_operations") {
+                charges.operation_count = value();
             }
         }
         charges
