@@ -6,19 +6,22 @@ use std::ops::Range;
 
 use varve_client::{
     Admin, AdminError, Client, ConfigResource, ErrorCode, IsolationLevel, OffsetSpec,
-    TopicPartition,
+    TopicDescription, TopicPartition,
 };
 use varve_inspect::impact::Offsets;
+use varve_metadata::CONSUMER_OFFSETS;
 
 use super::explain_refused_trim;
 use crate::confirmation::{ConfirmArgs, Confirmation, Risk, preview};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
-use crate::output::print_text;
+use crate::output::{print_note, print_text};
 use crate::positions;
 use crate::progress::Progress;
 
 const READ_BYTES: i32 = 8 << 20;
+/// In DeleteRecords, this stands for the high watermark.
+const LOG_END: i64 = -1;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DiscardArgs {
@@ -40,18 +43,26 @@ pub(super) async fn run(
     let admin = client.admin();
     let at = TopicPartition::new(arguments.topic.as_str(), arguments.partition);
     let name = format!("{}/{}", at.topic, at.partition);
-    check_remedy(&admin, &at).await?;
+    let is_internal = check_remedy(&admin, &at).await?.is_internal;
     let Some(last_corrupt) = find_last_corrupt(&client, &at).await? else {
         return print_text(&format!("{name} has no corrupt records"));
     };
-    let start = Offsets::from([(at.clone(), last_corrupt + 1)]);
-    let question = format!(
-        "Irreversibly delete the records of {name} up to the corrupt one at offset {last_corrupt}?"
-    );
-    Confirmation::new(question, Risk::Wide)
-        .with(preview(&admin).trim(&start).await)
-        .ask(connection, &admin, arguments.confirm)
-        .await?;
+    // A coordinator cannot use a part of its log.
+    let start = Offsets::from([(at.clone(), if is_internal { LOG_END } else { last_corrupt + 1 })]);
+    let confirmation = if is_internal {
+        let loss = match &*at.topic {
+            CONSUMER_OFFSETS => "its groups lose their committed offsets",
+            _ => "its transactions are forgotten, and you must abort the open ones",
+        };
+        Confirmation::new(format!("Irreversibly empty {name}, so that {loss}?"), Risk::Wide)
+    } else {
+        let question = format!(
+            "Irreversibly delete the records of {name} up to the corrupt one at offset {last_corrupt}?"
+        );
+        Confirmation::new(question, Risk::Wide).with(preview(&admin).trim(&start).await)
+    };
+    print_note("A backup may still have these records; see docs/tasks/recovery/corrupt-data.md.");
+    confirmation.ask(connection, &admin, arguments.confirm).await?;
     // The question may have waited for a long time.
     check_remedy(&admin, &at).await?;
     if read(&client, &at, last_corrupt).await?.is_some() {
@@ -66,7 +77,7 @@ pub(super) async fn run(
 }
 
 /// Fails if the partition may have a remedy that loses less, or if a trim cannot help.
-async fn check_remedy(admin: &Admin, at: &TopicPartition) -> Result<(), CliError> {
+async fn check_remedy(admin: &Admin, at: &TopicPartition) -> Result<TopicDescription, CliError> {
     let topic = admin.describe_topic(&at.topic).await?;
     let numbers: Vec<_> = topic.partitions.iter().map(|partition| partition.partition).collect();
     positions::check_partitions(&at.topic, &numbers, &[at.partition])?;
@@ -87,12 +98,7 @@ async fn check_remedy(admin: &Admin, at: &TopicPartition) -> Result<(), CliError
             "a trim would also delete the history of this tiered topic in the bucket",
             "see \"Corrupt records\" in docs/tasks/tiering.md",
         )
-    } else if topic.is_internal {
-        (
-            "an internal topic cannot be trimmed",
-            "restore the segment file, or the cluster, from a backup",
-        )
-    } else if value("cleanup.policy") == Some("compact") {
+    } else if value("cleanup.policy") == Some("compact") && !topic.is_internal {
         (
             "a topic that is only compacted cannot be trimmed",
             "see \"In a compacted topic\" in docs/tasks/recovery/corrupt-data.md",
@@ -100,7 +106,7 @@ async fn check_remedy(admin: &Admin, at: &TopicPartition) -> Result<(), CliError
     } else if is_on("deletion.protection") {
         ("the topic is protected", "set deletion.protection=false first")
     } else {
-        return Ok(());
+        return Ok(topic);
     };
     Err(CliError::failed(format!("nothing was deleted, because {reason}")).help(help))
 }

@@ -2,6 +2,9 @@
 //!
 //! The controller hides the records, so that the request can be undone. If they cannot be kept, all
 //! in-sync replicas delete them instead. As in Kafka, this also applies to records of open transactions.
+//!
+//! An internal topic cannot be trimmed. But its coordinator cannot load a corrupt log, so an
+//! administrator may empty such a log if the partition has no other replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +17,7 @@ use varve_partition::leadership::leader_partition;
 use varve_partition::shard::PartitionHandle;
 use varve_partition::shard::StartedDeletion;
 use varve_partition::shard::error_codes::delete_records_error;
+use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::DropReason;
 use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
@@ -125,7 +129,7 @@ async fn begin_topic(
     // The furthest trim of each partition, by the reason for which its records are not kept.
     let mut trims: BTreeMap<_, BTreeMap<PartitionIndex, PartitionTrim>> = BTreeMap::new();
     for wanted in &topic.partitions {
-        let found = match check(broker, &topic.name, wanted) {
+        let found = match check(broker, context, &topic.name, wanted).await {
             Ok((handle, end)) => {
                 // With the leader epoch in which these records are committed.
                 let trim = partition_trim(&handle, end);
@@ -188,7 +192,9 @@ async fn drop_reason(
     // Another in-sync replica would repair the log.
     let is_alone = handle.role().isr.len() == 1;
     let lost = handle.remote().log.lost();
-    if layers.topic_values(&topic.configs).integer(UNDO_RETENTION) == 0 {
+    if topic.is_internal {
+        Some(DropReason::Damaged)
+    } else if layers.topic_values(&topic.configs).integer(UNDO_RETENTION) == 0 {
         Some(DropReason::Expired)
     } else if broker.vitals.disk().space == SpaceLevel::Full {
         Some(DropReason::DiskSpace { broker: broker.metadata.broker_id() })
@@ -212,25 +218,34 @@ async fn begin_deletion(
 }
 
 /// Returns the partition, and the end of the committed records to delete.
-fn check(
+async fn check(
     broker: &Broker,
+    context: &RequestContext,
     topic: &str,
     wanted: &DeleteRecordsPartition,
 ) -> Result<(PartitionHandle, Offset), ErrorCode> {
-    let unknown = ErrorCode::UnknownTopicOrPartition;
-    let handle = {
-        let image = broker.metadata.load();
-        let topic = image.topic(topic).ok_or(unknown)?;
-        if topic.is_internal {
+    let image = broker.metadata.image();
+    let topic = image.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    if topic.is_protected() {
+        return Err(ErrorCode::PolicyViolation);
+    }
+    let partition = PartitionIndex(wanted.partition_index);
+    let name = TopicIdPartition { topic_id: topic.id, partition };
+    let handle = leader_partition(&image, &broker.partitions, &name, -1);
+    if topic.is_internal {
+        let may_be_emptied = wanted.offset == HIGH_WATERMARK
+            && !topic.is_tiered()
+            && topic.partition(partition).is_some_and(|known| known.replicas.len() == 1)
+            && context.gate.allows(Operation::Alter, Resource::CLUSTER);
+        if !may_be_emptied {
             return Err(ErrorCode::InvalidTopicException);
         }
-        if topic.is_protected() {
-            return Err(ErrorCode::PolicyViolation);
-        }
-        let partition = PartitionIndex(wanted.partition_index);
-        let name = TopicIdPartition { topic_id: topic.id, partition };
-        leader_partition(&image, &broker.partitions, &name, -1)?
-    };
+        let handle = handle?;
+        let end = handle.high_watermark();
+        let is_corrupt = handle.first_unreadable().await.is_some_and(|first| first < end);
+        return if is_corrupt { Ok((handle, end)) } else { Err(ErrorCode::InvalidTopicException) };
+    }
+    let handle = handle?;
     let config = handle.config().ok_or(ErrorCode::NotLeaderOrFollower)?;
     if config.cleanup.compact && !config.cleanup.delete {
         // Same as in Kafka: a topic that is only compacted deletes records by key.
