@@ -1,6 +1,7 @@
 //! Why a consumer group is behind.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use varve_client::acl::{Operation, Resource};
 use varve_client::condition::StateKind;
@@ -9,6 +10,7 @@ use varve_client::{
     Admin, AdminError, Client, ConfigEntry, ConfigResource, ErrorCode, GroupDescription, GroupLag,
     MemberDescription, PartitionLag, RebalanceCause, TopicPartition,
 };
+use varve_metadata::CONSUMER_OFFSETS;
 
 use crate::facts::Facts;
 use crate::finding::{Finding, quote, some_of};
@@ -30,6 +32,9 @@ const TREND_WINDOW_MS: i64 = 120_000;
 const LOSS_WARNING_MS: i64 = 3_600_000;
 /// The partitions whose logs are looked at.
 const EXAMINED_MAX: usize = 3;
+/// The search for corrupt records reads this often, and this much, in each of them.
+const READS_MAX: usize = 4;
+const READ_BYTES: i32 = 4 << 20;
 
 /// The causes of a group's lag. Empty if it keeps up.
 ///
@@ -49,8 +54,12 @@ pub async fn why_group(
     {
         Ok(described) => described,
         Err(error) => {
-            let mut findings =
-                if error.is_retriable() { facts.broker_causes(|_| true) } else { Vec::new() };
+            let mut findings = Vec::new();
+            if error.is_retriable() {
+                findings = facts.broker_causes(|_| true);
+                findings
+                    .extend(facts.corruptions(|at| *at.topic == *CONSUMER_OFFSETS).into_values());
+            }
             findings.extend(join_denials.into_iter().chain(full_budgets).chain(other_denials));
             return if findings.is_empty() { Err(error) } else { Ok(findings) };
         }
@@ -58,6 +67,8 @@ pub async fn why_group(
     let case = Case { facts, lag: &lag, group: &group };
     let mut findings = case.lost_records();
     let losses = findings.len();
+    // Consumers fail at corrupt records, and then restart or stay silent.
+    findings.extend(case.corruptions(client).await);
     // Nobody waits for a rebalance of a share group.
     findings.extend(case.rebalances().filter(|_| !lag.is_share()));
     findings.extend(case.silent_members());
@@ -152,6 +163,22 @@ pub async fn check_dead_letter_topic(admin: &Admin, group: &str) -> Option<Findi
             .evidence("failed records stay unfinished until their letters are written".to_owned())
             .next("make the topic accept letters", command),
     )
+}
+
+/// The first corrupt offset near the start of `range`.
+async fn find_corrupt(client: &Client, at: &TopicPartition, mut range: Range<i64>) -> Option<i64> {
+    for _ in 0..READS_MAX {
+        if range.is_empty() {
+            break;
+        }
+        match client.verify_records(at, range.start, READ_BYTES).await {
+            Ok(next) => range.start = next,
+            Err(error) => {
+                return (error.code() == Some(ErrorCode::CorruptMessage)).then_some(range.start);
+            }
+        }
+    }
+    None
 }
 
 struct Case<'a> {
@@ -331,10 +358,10 @@ impl Case<'_> {
             .evidence(format!("the offsets of {} are gone", some_of(places)));
             let advice = match self.lag.is_share() {
                 true => {
-                    "some of them may have been finished; raise the retention so that it does not happen again"
+                    "some of them may have been finished; unless varve history shows a trim, raise the retention"
                 }
                 false => {
-                    "members continue as auto.offset.reset says; raise the retention so that it does not happen again"
+                    "members continue as auto.offset.reset says; unless varve history shows a trim, raise the retention"
                 }
             };
             findings.push(finding.next(advice, format!("varve topic describe {topic}")));
@@ -466,29 +493,37 @@ impl Case<'_> {
                 findings.push(found);
             }
         }
-        let stalled =
-            self.lag.partitions().filter(|(_, partition)| self.stalled_since(partition).is_some());
-        let stalled: Vec<_> =
-            stalled.take(EXAMINED_MAX).map(|entry| (name(entry), *entry.1)).collect();
-        for (at, lag) in stalled {
-            let offset = lag.committed.max(lag.unread.first_offset).max(lag.unread.log_start);
-            let read =
-                tokio::time::timeout(CHECK_TIMEOUT, client.read_records(&at, offset, 1)).await;
-            if read.is_ok_and(|read| {
-                read.is_err_and(|error| error.code() == Some(ErrorCode::CorruptMessage))
-            }) {
-                let finding = Finding::new(
-                    "corrupt-records",
-                    format!("{}/{} has corrupt records at offset {offset}", at.topic, at.partition),
-                );
-                let advice = "see docs/tasks/recovery/corrupt-data.md";
-                findings.push(
-                    finding
-                        .since(lag.stalled_since_ms)
-                        .evidence(self.summary())
-                        .next(advice, "varve cluster health"),
-                );
-            }
+        findings
+    }
+
+    /// Corrupt records that the group has reached. It may have committed a little less than it has read.
+    async fn corruptions(&self, client: &Client) -> Vec<Finding> {
+        let reported = self.facts.corruptions(|_| true);
+        let suspects = self.lag.partitions().filter_map(|(topic, lag)| {
+            let at = TopicPartition::new(topic, lag.partition);
+            // No broker reports an object in the bucket as an unreadable log.
+            let is_suspect = reported.contains_key(&at) || self.stalled_since(lag).is_some();
+            (is_suspect && lag.unread.records != 0).then_some((at, *lag))
+        });
+        let mut suspects: Vec<_> = suspects.collect();
+        suspects.sort_by_key(|(at, _)| !reported.contains_key(at));
+        let mut findings = Vec::new();
+        for (at, lag) in suspects.into_iter().take(EXAMINED_MAX) {
+            let start = lag.committed.max(lag.unread.first_offset).max(lag.unread.log_start);
+            let search = find_corrupt(client, &at, start..lag.unread.high_watermark);
+            let Ok(Some(offset)) = tokio::time::timeout(CHECK_TIMEOUT, search).await else {
+                continue;
+            };
+            let finding = Finding::new(
+                "corrupt-records",
+                format!("{}/{} has corrupt records at offset {offset}", at.topic, at.partition),
+            );
+            findings.push(
+                finding
+                    .since(self.stalled_since(&lag))
+                    .evidence(self.summary())
+                    .next("see docs/tasks/recovery/corrupt-data.md", "varve cluster health"),
+            );
         }
         findings
     }

@@ -1,5 +1,6 @@
 //! Why a partition is unavailable, rejects records, or holds up its consumers.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use varve_client::acl::Resource;
@@ -8,6 +9,7 @@ use varve_client::{
     Admin, Client, ErrorCode, IsolationLevel, OffsetSpec, Subject, TopicPartition,
     TransactionDescription, Transition,
 };
+use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use varve_server::overview::{PartitionOverview, PartitionState};
 
 use crate::bucket::bucket_causes;
@@ -58,6 +60,27 @@ impl Facts {
         };
         self.overview.partitions.iter().find(is_wanted)
     }
+
+    /// The wanted partitions whose leader cannot read some records.
+    pub(crate) fn corruptions(
+        &self,
+        is_wanted: impl Fn(&TopicPartition) -> bool,
+    ) -> BTreeMap<TopicPartition, Finding> {
+        let mut found = BTreeMap::new();
+        for &id in self.activity.keys() {
+            for incident in self.lasting_incidents(id) {
+                let IncidentKind::Unreadable { topic, partition } = &incident.kind else {
+                    continue;
+                };
+                let at = TopicPartition::new(topic, *partition);
+                let leader = || self.partition(&at).and_then(|known| known.leader);
+                if is_wanted(&at) && leader() == Some(id) {
+                    found.insert(at.clone(), corrupt_records(&at, id).since(incident.since_ms));
+                }
+            }
+        }
+        found
+    }
 }
 
 /// What is wrong with the replicas of a partition, and with their brokers.
@@ -86,6 +109,8 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
     if partition.lacks_domains && partition.isr.len() >= partition.min_insync_replicas {
         findings.insert(0, missing_rack(facts, partition).since(changed_ms));
     }
+    // Followers cannot copy corrupt records, so these come first.
+    findings.extend(facts.corruptions(|corrupt| corrupt == at).into_values());
     let is_explained = |id: i32| !facts.broker_causes(|broker| broker == id).is_empty();
     let behind =
         partition.replicas.iter().filter(|id| !partition.isr.contains(id) && !is_explained(**id));
@@ -118,21 +143,24 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
             finding.next("lower the setting, or add replicas with varve topic alter", command),
         );
     }
-    if let Some(id) = partition.leader
-        && let Some(incident) =
-            facts.lasting_incidents(id).find(|incident| incident.kind == IncidentKind::Unreadable)
-    {
-        let finding = Finding::new(
-            "corrupt-records",
-            format!("broker {id} has corrupt records, which may be in {name}"),
-        );
-        let advice = "see docs/tasks/recovery/corrupt-data.md";
-        findings.push(finding.since(incident.since_ms).next(
-            advice,
-            format!("varve consume {topic} -p {} -o :end --meta-only", at.partition),
-        ));
-    }
     findings.into_iter().map(|finding| finding.evidence(state.clone())).collect()
+}
+
+fn corrupt_records(at: &TopicPartition, leader: i32) -> Finding {
+    let TopicPartition { topic, partition } = at;
+    let effect = match &**topic {
+        CONSUMER_OFFSETS => "its groups have no coordinator after a restart or an election",
+        TRANSACTION_STATE => {
+            "its transactional IDs have no coordinator after a restart or an election"
+        }
+        _ => "consumers stop at these records",
+    };
+    Finding::new("corrupt-records", format!("{topic}/{partition} has corrupt records"))
+        .evidence(format!("its leader, broker {leader}, cannot read them, so {effect}"))
+        .next(
+            "if this stays, no replica can repair them; see docs/tasks/recovery/corrupt-data.md",
+            format!("varve topic discard-corrupt {topic} -p {partition} --dry-run"),
+        )
 }
 
 fn missing_rack(facts: &Facts, partition: &PartitionOverview) -> Finding {

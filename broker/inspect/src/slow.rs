@@ -18,6 +18,7 @@ const REJECTION_AGE_MS_MAX: i64 = 60_000;
 pub fn why_slow(facts: &Facts) -> Vec<Finding> {
     let mut findings = facts.broker_causes(|_| true);
     let has_sick_broker = !findings.is_empty();
+    findings.extend(facts.corruptions(|_| true).into_values());
     findings.extend(facts.throttles(|_, _| true));
     for (id, incident) in facts.incidents(REJECTION_AGE_MS_MAX) {
         if incident.kind == IncidentKind::ConnectionLimit {

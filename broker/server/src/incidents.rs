@@ -7,7 +7,7 @@ use varve_protocol::messages::describe_activity::{Incident, IncidentKind};
 use varve_protocol::vocabulary::TimestampMs;
 
 /// For each variant, so that a client that causes many incidents hides none of another variant.
-const INCIDENTS_MAX: usize = 200;
+pub(crate) const INCIDENTS_MAX: usize = 200;
 /// An incident begins again after a longer pause.
 const PAUSE_MS_MAX: i64 = 60_000;
 

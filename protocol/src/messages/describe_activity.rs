@@ -24,7 +24,7 @@ variants! {
         /// Pings to another broker were late.
         6 => SlowLink { peer: i32 },
         /// A log had records that cannot be read.
-        7 => Unreadable,
+        7 => Unreadable { topic: String, partition: i32 },
         /// The kernel has stopped the broker in most periods of its processor limit.
         8 => ProcessorLimit,
     }
@@ -35,14 +35,13 @@ impl IncidentKind {
     #[must_use]
     pub fn resource(&self) -> Resource<'_> {
         match self {
-            Self::RejectedBatch { topic, .. } => Resource::topic(topic),
+            Self::RejectedBatch { topic, .. } | Self::Unreadable { topic, .. } => Resource::topic(topic),
             Self::Throttled { .. }
             | Self::ConnectionLimit
             | Self::MemoryLimit { .. }
             | Self::DiskFault { .. }
             | Self::SlowSyncs
             | Self::SlowLink { .. }
-            | Self::Unreadable
             | Self::ProcessorLimit
             | Self::Other => Resource::CLUSTER,
         }

@@ -317,8 +317,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// The number of logs that had an unreadable range at the last turn of maintenance.
-    pub(crate) fn unreadable_log_count(&self) -> usize {
-        self.logs.damaged_logs().count()
+    pub(crate) fn unreadable_logs(&self) -> Vec<TopicIdPartition> {
+        self.logs.damaged_logs().copied().collect()
     }
 
     pub(crate) fn has_too_many_segments(&self) -> bool {

@@ -119,7 +119,7 @@ impl Shards {
                 compaction: compaction.clone(),
                 handles: HashMap::new(),
                 maintenance_jobs: 0,
-                unreadable_logs: 0,
+                unreadable_logs: Vec::new(),
                 failed_compactions: 0,
                 maintained_at: clock::monotonic(),
                 has_failed: false,

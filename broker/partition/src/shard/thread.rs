@@ -77,7 +77,7 @@ pub(super) struct ShardThread {
     /// The number of maintenance jobs that are running.
     pub(super) maintenance_jobs: usize,
     /// What this shard has reported to `vitals`.
-    pub(super) unreadable_logs: u64,
+    pub(super) unreadable_logs: Vec<TopicIdPartition>,
     pub(super) failed_compactions: u64,
     pub(super) maintained_at: MonotonicMs,
     pub(super) has_failed: bool,
@@ -270,8 +270,7 @@ impl ShardThread {
         for job in self.core.poll_maintenance(self.clock.correct(now)) {
             self.start(job);
         }
-        let count = self.core.unreadable_log_count() as u64;
-        self.vitals.on_unreadable_logs(&mut self.unreadable_logs, count);
+        self.vitals.on_unreadable_logs(&mut self.unreadable_logs, self.core.unreadable_logs());
         let count = self.core.failed_compaction_count() as u64;
         self.vitals.on_failed_compactions(&mut self.failed_compactions, count);
         if !self.has_warned_of_segments && self.core.has_too_many_segments() {

@@ -4,10 +4,11 @@
 
 mod syncs;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use varve_protocol::vocabulary::MonotonicMs;
+use varve_protocol::vocabulary::{MonotonicMs, TopicIdPartition};
 use varve_storage::DiskSpace;
 use varve_storage::config::RecoveredLogs;
 
@@ -22,6 +23,8 @@ pub struct Vitals {
     appended_bytes: AtomicU64,
     /// Held for a copy or an assignment.
     disk: Mutex<DiskState>,
+    /// Held for a copy or an update, and taken before `disk`.
+    unreadable_logs: Mutex<BTreeSet<TopicIdPartition>>,
     /// Held for a copy or an assignment.
     runtime_heartbeat: Mutex<Option<MonotonicMs>>,
 }
@@ -90,13 +93,27 @@ impl Vitals {
         self.disk.lock().set_aside = size;
     }
 
-    /// Replaces the number that one shard has `reported` with `count`.
-    pub fn on_unreadable_logs(&self, reported: &mut u64, count: u64) {
-        let total = &mut self.disk.lock().unreadable_logs;
-        *total = *total + count - std::mem::replace(reported, count);
+    /// Replaces the logs that one shard has `reported` with `logs`.
+    pub fn on_unreadable_logs(
+        &self,
+        reported: &mut Vec<TopicIdPartition>,
+        logs: Vec<TopicIdPartition>,
+    ) {
+        let mut all = self.unreadable_logs.lock();
+        for log in std::mem::replace(reported, logs) {
+            all.remove(&log);
+        }
+        all.extend(reported.iter());
+        self.disk.lock().unreadable_logs = all.len() as u64;
     }
 
-    /// Like [`Self::on_unreadable_logs`].
+    /// The logs with an unreadable range.
+    #[must_use]
+    pub fn unreadable_logs(&self) -> BTreeSet<TopicIdPartition> {
+        self.unreadable_logs.lock().clone()
+    }
+
+    /// Replaces the number that one shard has `reported` with `count`.
     pub fn on_failed_compactions(&self, reported: &mut u64, count: u64) {
         let total = &mut self.disk.lock().failed_compactions;
         *total = *total + count - std::mem::replace(reported, count);

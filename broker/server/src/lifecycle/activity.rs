@@ -16,6 +16,7 @@ use varve_storage::{Disk, VolumeTraffic};
 
 use crate::broker::Broker;
 use crate::history::{LagRow, NameHash, Traffic};
+use crate::incidents::INCIDENTS_MAX;
 use crate::lag::Measurement;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -167,9 +168,12 @@ fn record_lasting_incidents(broker: &Broker) {
         record(IncidentKind::ProcessorLimit);
     }
     report.slow_peers.iter().for_each(|peer| record(IncidentKind::SlowLink { peer: peer.0 }));
-    if broker.vitals.disk().unreadable_logs > 0 {
-        record(IncidentKind::Unreadable);
-    }
+    let image = broker.metadata.image();
+    let unreadable = broker.vitals.unreadable_logs().into_iter().filter_map(|log| {
+        let topic = image.topic_by_id(log.topic_id)?.name.to_string();
+        Some(IncidentKind::Unreadable { topic, partition: log.partition.0 })
+    });
+    unreadable.take(INCIDENTS_MAX).for_each(record);
     let budgets = [
         ("memory.request_bytes_max", &broker.memory.requests),
         ("memory.response_bytes_max", &broker.memory.responses),

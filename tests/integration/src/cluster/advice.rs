@@ -21,6 +21,7 @@ use crate::files::{files_below, find_record, flip_bit, position_of, restore};
 
 /// The record that the tests corrupt.
 const CORRUPT: usize = 12;
+const GROUP: &str = "advised-group";
 const DISCARD: [&str; 6] = ["topic", "discard-corrupt", TOPIC, "-p", "0", "--yes"];
 
 #[test]
@@ -89,6 +90,47 @@ fn seek_past_lost_records_or_delete_them() {
     assert!(order(&cluster, &DISCARD).contains("now starts at offset 13"));
     assert!(order(&cluster, &DISCARD).contains("has no corrupt records"));
     check_records(&cluster, CORRUPT + 1..RECORDS + 1);
+}
+
+/// Regression: `why group` blamed the consumers, and `why partition` also the intact partitions.
+#[test]
+fn why_names_the_corrupt_partition() {
+    let mut cluster = Cluster::temporary(1, &[]);
+    create(&cluster, TOPIC, 1, &[]);
+    create(&cluster, "intact", 1, &[]);
+    write(&cluster, 0..RECORDS);
+    order(&cluster, &["consume", TOPIC, "-g", GROUP, "-n", "2"]);
+    cluster.terminate_all();
+    corrupt_record(&data(&cluster, 1));
+    cluster.restart_all();
+    wait_for_corrupt_message(&cluster, 1);
+    let cause = format!("{TOPIC}/0 has corrupt records");
+    wait_for_cause(&cluster, &["partition", &format!("{TOPIC}/0")], &cause);
+    wait_for_cause(&cluster, &["group", GROUP], &format!("{cause} at offset {CORRUPT}"));
+    assert!(order(&cluster, &["why", "partition", "intact/0"]).contains("No cause found"));
+}
+
+/// Regression: without a backup, its groups could never be used again.
+#[test]
+fn a_corrupt_partition_of_offsets_can_be_emptied() {
+    let mut cluster = Cluster::temporary(1, &[("groups.offsets_partitions", "1")]);
+    create(&cluster, TOPIC, 1, &[]);
+    write(&cluster, 0..RECORDS);
+    let consume = ["consume", TOPIC, "-g", GROUP, "-n", "1", "-f", "%o\n"];
+    order(&cluster, &consume);
+    let discard = ["topic", "discard-corrupt", "__consumer_offsets", "-p", "0", "--yes"];
+    assert!(order(&cluster, &discard).contains("has no corrupt records"));
+    cluster.terminate_all();
+    let (segment, position) = find_record(&data(&cluster, 1).join("p"), GROUP).unwrap();
+    flip_bit(&segment, position);
+    cluster.restart_all();
+    wait_for_cause(&cluster, &["slow"], "__consumer_offsets/0 has corrupt records");
+    wait_for_cause(&cluster, &["group", GROUP], "__consumer_offsets/0 has corrupt records");
+    assert!(order(&cluster, &discard).contains("now starts at offset"));
+    assert!(order(&cluster, &consume).starts_with("0\n"));
+    cluster.terminate_all();
+    cluster.restart_all();
+    assert!(order(&cluster, &consume).starts_with("1\n"));
 }
 
 #[test]
@@ -358,6 +400,14 @@ fn wait_for_warning(cluster: &Cluster, warning: &str) {
     wait_for(warning, PATIENCE, || {
         let health = ["--brokers", &address, "cluster", "health"];
         varve(Command::new(binary()).args(health)).1.contains(warning).then_some(())
+    });
+}
+
+/// Waits until `varve why` names this cause first.
+fn wait_for_cause(cluster: &Cluster, question: &[&str], cause: &str) {
+    wait_for(cause, PATIENCE, || {
+        let (_, text) = try_order(cluster, &[&["why"], question].concat());
+        text.lines().next()?.ends_with(cause).then_some(())
     });
 }
 
