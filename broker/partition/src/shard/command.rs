@@ -283,4 +283,6 @@ pub enum Effect<A> {
     CorruptionFound,
     /// The last unreadable range of a log has ended. Count it.
     CorruptionRepaired,
+    /// A former leader has removed records that it had acknowledged with `acks=1`. Count it.
+    AcknowledgedRemoved,
 }

@@ -551,10 +551,14 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.effects.push(Effect::Appended { partition: tp });
         }
         let until = appended.last_offset + 1;
+        let is_acknowledged = acks == Acks::Leader && !admission.waits_for_commit;
         let high_watermark = self.step(&tp, |replica, cx| {
             replica.on_appended(log_end, cx);
             replica.positions().high_watermark
         });
+        if is_acknowledged && let Some(partition) = self.partitions.get_mut(&tp) {
+            partition.acknowledged_end = partition.acknowledged_end.max(until);
+        }
         let response = AppendResponse {
             base_offset: appended.base_offset,
             log_append_time: appended.log_append_time,
@@ -584,6 +588,16 @@ impl<D: Disk, A> ShardCore<D, A> {
             &mut partition.replica,
             &mut Context { log, now: self.now.monotonic, actions: &mut self.actions },
         );
+        let log_end = partition.replica.positions().log_end;
+        if log_end < partition.acknowledged_end {
+            let end = std::mem::replace(&mut partition.acknowledged_end, log_end);
+            tracing::warn!(
+                partition = %tp, start = %log_end, %end,
+                "removed records that were acknowledged with acks=1, because the new leader lacks \
+                 them; let producers use acks=all"
+            );
+            self.effects.push(Effect::AcknowledgedRemoved);
+        }
         self.perform_actions(*tp);
         Some(result)
     }
@@ -849,7 +863,12 @@ impl<D: Disk, A> ShardCore<D, A> {
         let replica = Replica::new(settings, &log, log.log().recovered_high_watermark());
         self.partitions.insert(
             tp,
-            Partition { replica, waiting: Waiting::default(), rejections: Rejections::default() },
+            Partition {
+                replica,
+                waiting: Waiting::default(),
+                rejections: Rejections::default(),
+                acknowledged_end: Offset(0),
+            },
         );
         if let Some(log) = self.logs.log(&tp) {
             self.producer_budget.update(log);

@@ -362,6 +362,7 @@ impl ShardThread {
                 }
                 Effect::CorruptionFound => self.metrics.storage.crc_failed(CrcSource::Disk, 1),
                 Effect::CorruptionRepaired => self.metrics.storage.logs_repaired.add(1),
+                Effect::AcknowledgedRemoved => self.metrics.storage.acknowledged_removals.add(1),
             }
         }
         for handle in grown {

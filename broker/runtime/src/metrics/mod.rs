@@ -134,6 +134,8 @@ pub struct StorageMetrics {
     crc_failures: [Counter; CrcSource::ALL.len()],
     /// Logs whose unreadable ranges have all ended.
     pub logs_repaired: Counter,
+    /// Truncations of records that were acknowledged with `acks=1`.
+    pub acknowledged_removals: Counter,
     /// Produced batches that were rejected because the disk was full.
     pub disk_full: Counter,
     /// The duration of the recovery at the start. Set when it is finished.
@@ -349,6 +351,11 @@ impl Metrics {
                 "varve_logs_repaired_total",
                 "Logs whose unreadable ranges were repaired from another replica, or removed.",
                 storage.logs_repaired.value(),
+            ),
+            (
+                "varve_acknowledged_removals_total",
+                "Times that this broker has removed records which it had acknowledged with acks=1, unless it has restarted in between.",
+                storage.acknowledged_removals.value(),
             ),
             (
                 "varve_disk_full_total",

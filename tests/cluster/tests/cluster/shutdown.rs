@@ -44,6 +44,34 @@ fn shut_down(cluster: &TestCluster, broker: BrokerId) {
     cluster.simulation().shut_down(cluster.index(broker));
 }
 
+/// Regression: only a line of the level INFO showed that loss.
+#[test]
+fn a_replaced_leader_reports_the_acknowledged_records_that_it_removes() {
+    varve_test::run(async {
+        let cluster = TestCluster::start(1).await;
+        let replicas = [1, 2, 3].map(BrokerId);
+        let client = cluster.client().await;
+        client
+            .admin()
+            .create_topic(NewTopic::new("orders").assignment(0, vec![1, 2, 3]))
+            .await
+            .unwrap();
+        let producer = client.producer().idempotence(false).acks(Acks::Leader);
+        let producer = producer.build().await.unwrap();
+        sleep(SECOND).await;
+        cluster.partition(&replicas[..1], &replicas[1..]);
+        send(&producer, 0..1).await;
+        sleep(10 * SECOND).await;
+        cluster.heal();
+        sleep(10 * SECOND).await;
+        for (broker, count) in replicas.into_iter().zip([1, 0, 0]) {
+            let response = cluster.simulation().http_get(cluster.index(broker), "/metrics").await;
+            let line = format!("\nvarve_acknowledged_removals_total {count}\n");
+            assert!(response.unwrap().1.contains(&line), "broker {broker}");
+        }
+    });
+}
+
 /// Regression: the leader exited as soon as its followers were fenced, and one of them was elected.
 #[test]
 fn a_shutdown_waits_for_followers_that_are_fenced() {

@@ -3,6 +3,7 @@
 mod rejections;
 mod waiting;
 
+use varve_protocol::vocabulary::Offset;
 use varve_replication::Replica;
 
 pub(crate) use rejections::{RejectedBatch, Rejections, is_retriable, rejection_budget};
@@ -14,4 +15,6 @@ pub(crate) struct Partition {
     pub(crate) replica: Replica,
     pub(crate) waiting: Waiting,
     pub(crate) rejections: Rejections,
+    /// The end of the records that this process has acknowledged with `acks=1`, and still has.
+    pub(crate) acknowledged_end: Offset,
 }
