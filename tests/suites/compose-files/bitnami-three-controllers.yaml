@@ -1,4 +1,4 @@
-# Bitnami's variables. IDs start at 0, and each broker advertises the name of its container.
+# Bitnami's variables. IDs start at 0, and each broker advertises the name of its container. One has its own start script.
 x-node: &node
   KAFKA_CFG_PROCESS_ROLES: controller,broker
   KAFKA_KRAFT_CLUSTER_ID: aaaaaaaaaabbbbbbbbbbcc
@@ -12,5 +12,11 @@ x-service: &service
 services:
   zero: {<<: *service, environment: {<<: *node, KAFKA_CFG_NODE_ID: 0}, volumes: ["zero:/bitnami/kafka"]}
   one: {<<: *service, environment: {<<: *node, KAFKA_CFG_NODE_ID: 1}, volumes: ["one:/bitnami/kafka"]}
-  two: {<<: *service, environment: {<<: *node, KAFKA_CFG_NODE_ID: 2}, volumes: ["two:/bitnami/kafka"]}
+  two:
+    <<: *service
+    environment: {<<: *node, KAFKA_CFG_NODE_ID: 2}
+    volumes: ["two:/bitnami/kafka"]
+    entrypoint: /entrypoint.sh
+    command: sh -c "/opt/bitnami/scripts/kafka/setup.sh && kafka-storage.sh format && /opt/bitnami/scripts/kafka/run.sh"
+    healthcheck: {test: "kafka-topics.sh --bootstrap-server :9092 --list --exclude-internal", interval: 1s, retries: 30}
 volumes: {zero: {}, one: {}, two: {}}
