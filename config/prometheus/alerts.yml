@@ -189,6 +189,13 @@ groups:
           summary: Cluster {{ $labels.cluster }} has elected a leader that may lack records.
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varveuncleanelection
 
+      - alert: VarveAcknowledgedRecordsRemoved
+        expr: increase(varve_acknowledged_removals_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Broker {{ $labels.instance }} has removed records that it had acknowledged with acks=1.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varveacknowledgedrecordsremoved
+
   - name: varve-brokers
     rules:
       - alert: VarveClockWrong

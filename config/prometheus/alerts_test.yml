@@ -233,6 +233,16 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'varve_acknowledged_removals_total{cluster="c", instance="a"}', values: 0 1x20}
+      - {series: 'varve_acknowledged_removals_total{cluster="c", instance="b"}', values: 1x20}
+    alert_rule_test: [{alertname: VarveAcknowledgedRecordsRemoved, eval_time: 0m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveAcknowledgedRecordsRemoved", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{cluster="c", instance="a", severity="warning"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'varve_leader_elections_total{cluster="c", instance="a", kind="unclean"}', values: 0 1x20}
       - {series: 'varve_leader_elections_total{cluster="d", instance="a", kind="clean"}', values: 0+1x20}
     alert_rule_test: [{alertname: VarveUncleanElection, eval_time: 0m, exp_alerts: []}]

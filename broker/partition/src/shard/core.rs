@@ -21,7 +21,7 @@ use varve_protocol::vocabulary::{
 };
 use varve_replication::{
     Action, AppendRequest, Context, Deletion, Durability, FollowerPosition, LeaderResponse,
-    Replica, ReplicaLog, ReplicaSettings, ReplicateError, RoleView, choose_removal,
+    Positions, Replica, ReplicaLog, ReplicaSettings, ReplicateError, RoleView, choose_removal,
     lacks_producers,
 };
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -588,13 +588,15 @@ impl<D: Disk, A> ShardCore<D, A> {
             &mut partition.replica,
             &mut Context { log, now: self.now.monotonic, actions: &mut self.actions },
         );
-        let log_end = partition.replica.positions().log_end;
-        if log_end < partition.acknowledged_end {
+        let Positions { log_end, high_watermark, .. } = *partition.replica.positions();
+        if high_watermark >= partition.acknowledged_end {
+            partition.acknowledged_end = Offset(0);
+        } else if log_end < partition.acknowledged_end {
             let end = std::mem::replace(&mut partition.acknowledged_end, log_end);
             tracing::warn!(
                 partition = %tp, start = %log_end, %end,
-                "removed records that were acknowledged with acks=1, because the new leader lacks \
-                 them; let producers use acks=all"
+                "removed records that the new leader lacks, although some were acknowledged with \
+                 acks=1; let producers use acks=all"
             );
             self.effects.push(Effect::AcknowledgedRemoved);
         }

@@ -15,6 +15,6 @@ pub(crate) struct Partition {
     pub(crate) replica: Replica,
     pub(crate) waiting: Waiting,
     pub(crate) rejections: Rejections,
-    /// The end of the records that this process has acknowledged with `acks=1`, and still has.
+    /// The end of the records that this process has acknowledged with `acks=1`. 0 once they are committed.
     pub(crate) acknowledged_end: Offset,
 }
