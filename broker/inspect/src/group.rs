@@ -32,9 +32,9 @@ const TREND_WINDOW_MS: i64 = 120_000;
 const LOSS_WARNING_MS: i64 = 3_600_000;
 /// The partitions whose logs are looked at.
 const EXAMINED_MAX: usize = 3;
-/// The search for corrupt records reads this often, and this much, in each of them.
-const READS_MAX: usize = 4;
-const READ_BYTES: i32 = 4 << 20;
+/// The search for corrupt records covers one fetch of a consumer, and the batch after it.
+const READS_MAX: usize = 2;
+const READ_BYTES: i32 = 1 << 20;
 
 /// The causes of a group's lag. Empty if it keeps up.
 ///
@@ -68,7 +68,9 @@ pub async fn why_group(
     let mut findings = case.lost_records();
     let losses = findings.len();
     // Consumers fail at corrupt records, and then restart or stay silent.
-    findings.extend(case.corruptions(client).await);
+    let reached = case.corruptions(client).await;
+    let has_reached_corruption = !reached.is_empty();
+    findings.extend(reached);
     // Nobody waits for a rebalance of a share group.
     findings.extend(case.rebalances().filter(|_| !lag.is_share()));
     findings.extend(case.silent_members());
@@ -125,6 +127,12 @@ pub async fn why_group(
     findings.extend(case.near_loss(!findings.is_empty()));
     findings.extend(join_denials);
     if !findings.is_empty() {
+        // The consumers may have read much further than they have committed.
+        let is_unread = |at: &TopicPartition| {
+            lag.partition(&at.topic, at.partition).is_some_and(|lag| lag.unread.records != 0)
+        };
+        findings
+            .extend(facts.corruptions(|at| !has_reached_corruption && is_unread(at)).into_values());
         findings.extend(other_denials);
     }
     Ok(findings.into_iter().map(|finding| case.qualify_since(finding)).collect())

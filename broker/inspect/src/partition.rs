@@ -109,12 +109,14 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
     if partition.lacks_domains && partition.isr.len() >= partition.min_insync_replicas {
         findings.insert(0, missing_rack(facts, partition).since(changed_ms));
     }
-    // Followers cannot copy corrupt records, so these come first.
-    findings.extend(facts.corruptions(|corrupt| corrupt == at).into_values());
+    let corruptions = facts.corruptions(|corrupt| corrupt == at);
+    // Followers cannot copy corrupt records.
+    let can_copy = partition.leader.is_some() && corruptions.is_empty();
+    findings.extend(corruptions.into_values());
     let is_explained = |id: i32| !facts.broker_causes(|broker| broker == id).is_empty();
     let behind =
         partition.replicas.iter().filter(|id| !partition.isr.contains(id) && !is_explained(**id));
-    let behind = behind.filter(|_| partition.leader.is_some());
+    let behind = behind.filter(|_| can_copy);
     findings.extend(behind.map(|id| follower(facts, partition, *id).since(changed_ms)));
     if findings.is_empty() && partition.leader.is_none() {
         let finding = Finding::new(
