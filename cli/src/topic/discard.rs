@@ -52,7 +52,7 @@ pub(super) async fn run(
     let confirmation = if is_internal {
         let loss = match &*at.topic {
             CONSUMER_OFFSETS => "its groups lose their committed offsets",
-            _ => "its transactions are forgotten, and you must abort the open ones",
+            _ => "its unfinished transactions hang, even those that were committed",
         };
         Confirmation::new(format!("Irreversibly empty {name}, so that {loss}?"), Risk::Wide)
     } else {
@@ -73,6 +73,11 @@ pub(super) async fn run(
         let start = result.map_err(|error| CliError::failed(explain_refused_trim(&error)))?;
         print_text(&format!("{name} now starts at offset {start}"))?;
     }
+    if is_internal {
+        print_note(
+            "Restart its leader now, and continue with \"In an internal topic\" in docs/tasks/recovery/corrupt-data.md.",
+        );
+    }
     Ok(())
 }
 
@@ -84,11 +89,22 @@ async fn check_remedy(admin: &Admin, at: &TopicPartition) -> Result<TopicDescrip
     let configs = admin.describe_config(&ConfigResource::Topic(at.topic.to_string())).await?;
     let value = |name: &str| configs.iter().find(|entry| entry.name == name)?.value.as_deref();
     let is_on = |name: &str| value(name) == Some("true");
-    let has_copies = topic
-        .partitions
-        .iter()
-        .any(|partition| partition.partition == at.partition && partition.replicas.len() > 1);
-    let (reason, help) = if has_copies {
+    let partition = topic.partitions.iter().find(|known| known.partition == at.partition);
+    let mut replica_count = partition.map_or(0, |known| known.replicas.len());
+    // The controller adds replicas to an internal partition at once, but they cannot copy its log.
+    if topic.is_internal {
+        let moves = admin.list_reassignments().await?;
+        let own = moves.iter().find(|known| known.partition == *at);
+        replica_count = own.map_or(replica_count, |own| own.replicas.len() - own.adding.len());
+    }
+    let (reason, help) = if topic.is_internal
+        && (replica_count > 1 || is_on("remote.storage.enable"))
+    {
+        (
+            "another replica or the bucket may have the records",
+            "see \"In an internal topic\" in docs/tasks/recovery/corrupt-data.md",
+        )
+    } else if replica_count > 1 {
         (
             "another replica may repair the records",
             "start all replicas, and give their disks free space; then see \"With several replicas\" in docs/tasks/recovery/corrupt-data.md",

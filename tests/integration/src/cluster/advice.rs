@@ -11,6 +11,9 @@ use varve_harness::connection::create_topic_request;
 use varve_harness::process::binary;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::create_topics::CreatableReplicaAssignment;
+use varve_protocol::messages::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 
 use super::damaged_disks::{OLD_RECORDS, RECORDS, TOPIC, back_up, check_records, write};
 use super::{
@@ -22,6 +25,8 @@ use crate::files::{files_below, find_record, flip_bit, position_of, restore};
 /// The record that the tests corrupt.
 const CORRUPT: usize = 12;
 const GROUP: &str = "advised-group";
+const OFFSETS: &str = "__consumer_offsets";
+const DISCARD_OFFSETS: [&str; 6] = ["topic", "discard-corrupt", OFFSETS, "-p", "0", "--yes"];
 const DISCARD: [&str; 6] = ["topic", "discard-corrupt", TOPIC, "-p", "0", "--yes"];
 
 #[test]
@@ -118,19 +123,55 @@ fn a_corrupt_partition_of_offsets_can_be_emptied() {
     write(&cluster, 0..RECORDS);
     let consume = ["consume", TOPIC, "-g", GROUP, "-n", "1", "-f", "%o\n"];
     order(&cluster, &consume);
-    let discard = ["topic", "discard-corrupt", "__consumer_offsets", "-p", "0", "--yes"];
-    assert!(order(&cluster, &discard).contains("has no corrupt records"));
+    let empty = DeleteRecordsRequest {
+        topics: vec![DeleteRecordsTopic {
+            name: OFFSETS.to_owned(),
+            partitions: vec![DeleteRecordsPartition { offset: -1, ..Default::default() }],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let refused = &connect_to(&cluster, 1).call(2, &empty).unwrap().topics[0].partitions[0];
+    assert_eq!(refused.error_code, ErrorCode::InvalidTopicException.code());
     cluster.terminate_all();
     let (segment, position) = find_record(&data(&cluster, 1).join("p"), GROUP).unwrap();
     flip_bit(&segment, position);
     cluster.restart_all();
     wait_for_cause(&cluster, &["slow"], "__consumer_offsets/0 has corrupt records");
     wait_for_cause(&cluster, &["group", GROUP], "__consumer_offsets/0 has corrupt records");
-    assert!(order(&cluster, &discard).contains("now starts at offset"));
+    assert!(order(&cluster, &DISCARD_OFFSETS).contains("now starts at offset"));
     assert!(order(&cluster, &consume).starts_with("0\n"));
     cluster.terminate_all();
     cluster.restart_all();
     assert!(order(&cluster, &consume).starts_with("1\n"));
+}
+
+/// Regression: the replicas that the controller added again prevented that.
+#[test]
+fn offsets_that_are_corrupt_on_all_replicas_can_be_emptied() {
+    let mut cluster = Cluster::temporary(3, &[("groups.offsets_partitions", "1")]);
+    create(&cluster, TOPIC, 1, &[]);
+    write(&cluster, 0..RECORDS);
+    let consume = ["consume", TOPIC, "-g", GROUP, "-n", "1", "-f", "%o\n"];
+    order(&cluster, &consume);
+    cluster.wait_for_isr(OFFSETS, 0, 3);
+    cluster.terminate_all();
+    for broker in 1..=3 {
+        let (segment, position) = find_record(&data(&cluster, broker).join("p"), GROUP).unwrap();
+        flip_bit(&segment, position);
+    }
+    cluster.restart_all();
+    wait_for_cause(&cluster, &["slow"], "__consumer_offsets/0 has corrupt records");
+    let (has_succeeded, text) = try_order(&cluster, &DISCARD_OFFSETS);
+    assert!(!has_succeeded && text.contains("In an internal topic"), "{text}");
+    let leader = format!("0:{}", cluster.leader(OFFSETS, 0));
+    order(&cluster, &["cluster", "partitions", "move", OFFSETS, "-p", &leader, "--no-wait"]);
+    wait_for("new replicas", PATIENCE, || {
+        order(&cluster, &["cluster", "events"]).contains("replication factor 3").then_some(())
+    });
+    assert!(order(&cluster, &DISCARD_OFFSETS).contains("now starts at offset"));
+    cluster.wait_for_isr(OFFSETS, 0, 3);
+    assert!(order(&cluster, &consume).starts_with("0\n"));
 }
 
 #[test]

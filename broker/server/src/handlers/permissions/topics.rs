@@ -114,7 +114,7 @@ impl Permissions for DescribeProducersRequest {
 }
 
 impl Permissions for DeleteRecordsRequest {
-    const NEEDS: &'static str = "Delete Topic";
+    const NEEDS: &'static str = "Delete Topic; Alter Cluster to empty a corrupt internal partition";
 
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
         use delete_records::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};

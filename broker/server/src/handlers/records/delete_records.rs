@@ -233,17 +233,20 @@ async fn check(
     let name = TopicIdPartition { topic_id: topic.id, partition };
     let handle = leader_partition(&image, &broker.partitions, &name, -1);
     if topic.is_internal {
-        let may_be_emptied = wanted.offset == HIGH_WATERMARK
-            && !topic.is_tiered()
-            && topic.partition(partition).is_some_and(|known| known.replicas.len() == 1)
-            && context.gate.allows(Operation::Alter, Resource::CLUSTER);
-        if !may_be_emptied {
+        // The controller adds replicas to an internal partition at once, but they cannot copy its log.
+        let has_one_replica = topic.partition(partition).is_some_and(|known| {
+            known.isr.len() == 1 && known.replicas.len() == 1 + known.adding.len()
+        });
+        if wanted.offset != HIGH_WATERMARK || topic.is_tiered() || !has_one_replica {
             return Err(ErrorCode::InvalidTopicException);
         }
         let handle = handle?;
         let end = handle.high_watermark();
-        let is_corrupt = handle.first_unreadable().await.is_some_and(|first| first < end);
-        return if is_corrupt { Ok((handle, end)) } else { Err(ErrorCode::InvalidTopicException) };
+        if handle.first_unreadable().await.is_none_or(|first| first >= end) {
+            return Err(ErrorCode::InvalidTopicException);
+        }
+        context.gate.check(Operation::Alter, Resource::CLUSTER).map_err(|denial| denial.code)?;
+        return Ok((handle, end));
     }
     let handle = handle?;
     let config = handle.config().ok_or(ErrorCode::NotLeaderOrFollower)?;
