@@ -10,6 +10,7 @@ use varve_client::{
     Admin, AdminError, Client, ConfigEntry, ConfigResource, ErrorCode, GroupDescription, GroupLag,
     MemberDescription, PartitionLag, RebalanceCause, TopicPartition,
 };
+use varve_coordinator::partition_of;
 use varve_metadata::CONSUMER_OFFSETS;
 
 use crate::facts::Facts;
@@ -58,7 +59,7 @@ pub async fn why_group(
             if error.is_retriable() {
                 findings = facts.broker_causes(|_| true);
                 findings
-                    .extend(facts.corruptions(|at| *at.topic == *CONSUMER_OFFSETS).into_values());
+                    .extend(facts.corruptions(|at| stores_group(facts, at, name)).into_values());
             }
             findings.extend(join_denials.into_iter().chain(full_budgets).chain(other_denials));
             return if findings.is_empty() { Err(error) } else { Ok(findings) };
@@ -171,6 +172,13 @@ pub async fn check_dead_letter_topic(admin: &Admin, group: &str) -> Option<Findi
             .evidence("failed records stay unfinished until their letters are written".to_owned())
             .next("make the topic accept letters", command),
     )
+}
+
+fn stores_group(facts: &Facts, at: &TopicPartition, group: &str) -> bool {
+    let partitions = facts.overview.partitions.iter();
+    let count = partitions.filter(|partition| *partition.topic == *CONSUMER_OFFSETS).count();
+    *at.topic == *CONSUMER_OFFSETS
+        && i32::try_from(count).is_ok_and(|count| at.partition == partition_of(group, count))
 }
 
 /// The first corrupt offset near the start of `range`.

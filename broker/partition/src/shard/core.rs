@@ -316,7 +316,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
     }
 
-    /// The number of logs that had an unreadable range at the last turn of maintenance.
+    /// The logs that had an unreadable range at the last turn of maintenance.
     pub(crate) fn unreadable_logs(&self) -> Vec<TopicIdPartition> {
         self.logs.damaged_logs().copied().collect()
     }
