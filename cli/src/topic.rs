@@ -491,7 +491,9 @@ fn explain_refused_trim(error: &AdminError) -> String {
         Some(ErrorCode::PolicyViolation) => {
             "a trim needs delete in cleanup.policy, and deletion.protection=false"
         }
-        Some(ErrorCode::InvalidTopicException) => "an internal topic cannot be trimmed",
+        Some(ErrorCode::InvalidTopicException) => {
+            "an internal topic cannot be trimmed, and a corrupt partition is emptied only if all its replicas run and none can repair it"
+        }
         _ => return error.to_string(),
     };
     format!("{reason}; if records are corrupt, see docs/tasks/recovery/corrupt-data.md")

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::UNDO_RETENTION;
+use varve_metadata::{MetadataImage, PartitionImage};
 use varve_partition::leadership::leader_partition;
 use varve_partition::shard::PartitionHandle;
 use varve_partition::shard::StartedDeletion;
@@ -233,10 +233,8 @@ async fn check(
     let name = TopicIdPartition { topic_id: topic.id, partition };
     let handle = leader_partition(&image, &broker.partitions, &name, -1);
     if topic.is_internal {
-        // The controller adds replicas to an internal partition at once, but they cannot copy its log.
-        let has_one_replica = topic.partition(partition).is_some_and(|known| {
-            known.isr.len() == 1 && known.replicas.len() == 1 + known.adding.len()
-        });
+        let has_one_replica =
+            topic.partition(partition).is_some_and(|known| is_only_copy(&image, known));
         if wanted.offset != HIGH_WATERMARK || topic.is_tiered() || !has_one_replica {
             return Err(ErrorCode::InvalidTopicException);
         }
@@ -260,4 +258,12 @@ async fn check(
         offset if (0..=high_watermark.0).contains(&offset) => Ok((handle, Offset(offset))),
         _ => Err(ErrorCode::OffsetOutOfRange),
     }
+}
+
+/// Whether no other replica can repair the log of the leader. The controller adds replicas to an
+/// internal partition at once. One that has copied the records repairs them as long as it runs.
+fn is_only_copy(image: &MetadataImage, partition: &PartitionImage) -> bool {
+    let is_running = |id| image.broker(id).is_some_and(|broker| !broker.is_fenced);
+    let mut followers = partition.replicas.iter().filter(|id| Some(**id) != partition.leader);
+    partition.isr.len() == 1 && followers.all(|id| partition.adding.contains(id) && is_running(*id))
 }
