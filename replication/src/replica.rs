@@ -1375,18 +1375,30 @@ fn lacks_uploaded(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
     if facts.start > remote.end || sabotage::is_on(Sabotage::IgnoreRemoteEnd) {
         return false;
     }
-    let has_diverged = match log.epoch_at(Offset(remote.end.0 - 1)) {
-        _ if facts.start == remote.end || remote.end_epoch.0 < 0 => false,
-        Some(own) => own != remote.end_epoch,
-        // A replica that has copied a compacted log has no epoch before its first batch.
-        None => log.epochs().first().is_none_or(|(first, _)| *first < remote.end_epoch),
-    };
+    let has_diverged =
+        facts.start < remote.end && remote.end_epoch.0 >= 0 && !has_last_epoch(log, &remote);
     let needed_end = if sabotage::is_on(Sabotage::LeadWithoutMarkers) {
         remote.end
     } else {
         remote.committed_end()
     };
     facts.end < needed_end || has_diverged
+}
+
+/// Whether the last uploaded record can belong to this log, judged by its epoch.
+///
+/// A replica learns the start of an epoch from the first batch that it copies. If compaction has
+/// removed the earlier ones, the epoch seems to start later, or is missing.
+fn has_last_epoch(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
+    let own = log.epoch_at(Offset(remote.end.0 - 1));
+    if own >= Some(remote.end_epoch) {
+        return own == Some(remote.end_epoch);
+    }
+    let may_lack_epoch = remote.is_copy || own.is_none();
+    let next = log.epochs().into_iter().find(|(_, start)| *start >= remote.end);
+    next.is_some_and(|(epoch, _)| {
+        epoch == remote.end_epoch || (may_lack_epoch && epoch > remote.end_epoch)
+    })
 }
 
 /// Whether a log that continues the uploaded records needs more than their end.
