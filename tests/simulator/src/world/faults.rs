@@ -120,7 +120,7 @@ impl World {
             }
             Fault::Reset => {
                 self.coverage.hit(Branch::Reset);
-                self.damages.disconnected_us = self.now_us;
+                self.damages.on_disconnected(self.now_us);
                 self.simulation.reset(Node::Machine(target), Node::Machine(other));
             }
             Fault::ClockJump => {
@@ -512,7 +512,7 @@ impl World {
     fn flow(&mut self, from: usize, to: usize) {
         let (from, to) = (Node::Machine(from), Node::Machine(to));
         if self.simulation.stalled_links().contains(&(from, to)) {
-            self.damages.disconnected_us = self.now_us;
+            self.damages.on_disconnected(self.now_us);
             self.simulation.flow(from, to);
         }
     }

@@ -39,6 +39,7 @@ impl World {
         if may_change && self.profile.disturbs_lookups && self.random.one_in(2) {
             let stale_until_us = self.now_us + self.random.below(3_000_000);
             self.simulation.renumber(&self.machines[index].address, stale_until_us);
+            self.damages.on_disconnected(stale_until_us);
         }
         self.machines[index].config.cluster.voters = self.current_voters();
     }

@@ -33,8 +33,8 @@ pub(crate) struct Damages {
     is_exposed: bool,
     /// The partitions for which that is so.
     exposed: BTreeSet<TopicIdPartition>,
-    /// The last time at which a link between two brokers was stalled or reset.
-    pub(crate) disconnected_us: u64,
+    /// The last time at which a link between two brokers is stalled or reset, or a name has an old address.
+    disconnected_us: u64,
     pub(crate) last_copies: LastCopies,
     /// The process that was replaced, until it exits.
     replaced: Option<replacement::Replaced>,
@@ -71,6 +71,10 @@ struct Backup {
 }
 
 impl Damages {
+    pub(crate) fn on_disconnected(&mut self, until_us: u64) {
+        self.disconnected_us = self.disconnected_us.max(until_us);
+    }
+
     /// Whether the disk of a machine is damaged.
     pub(crate) fn has(&self, index: usize) -> bool {
         self.disks.contains_key(&index)
