@@ -127,7 +127,6 @@ fn a_corrupt_partition_of_offsets_can_be_emptied() {
         topics: vec![DeleteRecordsTopic {
             name: OFFSETS.to_owned(),
             partitions: vec![DeleteRecordsPartition { offset: -1, ..Default::default() }],
-            ..Default::default()
         }],
         ..Default::default()
     };
