@@ -16,7 +16,6 @@ services:
     <<: *service
     environment: {<<: *node, KAFKA_CFG_NODE_ID: 2}
     volumes: ["two:/bitnami/kafka"]
-    entrypoint: /entrypoint.sh
-    command: sh -c "/opt/bitnami/scripts/kafka/setup.sh && kafka-storage.sh format && /opt/bitnami/scripts/kafka/run.sh"
+    entrypoint: /entrypoint.sh sh -c "/opt/bitnami/scripts/kafka/setup.sh && kafka-storage.sh format && /opt/bitnami/scripts/kafka/run.sh"
     healthcheck: {test: "kafka-topics.sh --bootstrap-server :9092 --list --exclude-internal", interval: 1s, retries: 30}
 volumes: {zero: {}, one: {}, two: {}}
