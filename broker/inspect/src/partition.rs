@@ -73,8 +73,8 @@ impl Facts {
                     continue;
                 };
                 let at = TopicPartition::new(topic, *partition);
-                let leader = || self.partition(&at).and_then(|known| known.leader);
-                if is_wanted(&at) && leader() == Some(id) {
+                let leader = self.partition(&at).and_then(|known| known.leader);
+                if leader == Some(id) && is_wanted(&at) {
                     found.insert(at.clone(), corrupt_records(&at, id).since(incident.since_ms));
                 }
             }
