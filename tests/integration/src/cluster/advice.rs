@@ -123,15 +123,7 @@ fn a_corrupt_partition_of_offsets_can_be_emptied() {
     write(&cluster, 0..RECORDS);
     let consume = ["consume", TOPIC, "-g", GROUP, "-n", "1", "-f", "%o\n"];
     order(&cluster, &consume);
-    let empty = DeleteRecordsRequest {
-        topics: vec![DeleteRecordsTopic {
-            name: OFFSETS.to_owned(),
-            partitions: vec![DeleteRecordsPartition { offset: -1, ..Default::default() }],
-        }],
-        ..Default::default()
-    };
-    let refused = &connect_to(&cluster, 1).call(2, &empty).unwrap().topics[0].partitions[0];
-    assert_eq!(refused.error_code, ErrorCode::InvalidTopicException.code());
+    assert_eq!(empty_offsets(&cluster, 1), ErrorCode::InvalidTopicException.code());
     cluster.terminate_all();
     let (segment, position) = find_record(&data(&cluster, 1).join("p"), GROUP).unwrap();
     flip_bit(&segment, position);
@@ -163,12 +155,20 @@ fn offsets_that_are_corrupt_on_all_replicas_can_be_emptied() {
     wait_for_cause(&cluster, &["slow"], "__consumer_offsets/0 has corrupt records");
     let (has_succeeded, text) = try_order(&cluster, &DISCARD_OFFSETS);
     assert!(!has_succeeded && text.contains("In an internal topic"), "{text}");
-    let leader = format!("0:{}", cluster.leader(OFFSETS, 0));
-    order(&cluster, &["cluster", "partitions", "move", OFFSETS, "-p", &leader, "--no-wait"]);
+    let leader = cluster.leader(OFFSETS, 0);
+    let replicas = format!("0:{leader}");
+    order(&cluster, &["cluster", "partitions", "move", OFFSETS, "-p", &replicas, "--no-wait"]);
     wait_for("new replicas", PATIENCE, || {
         order(&cluster, &["cluster", "events"]).contains("replication factor 3").then_some(())
     });
-    assert!(order(&cluster, &DISCARD_OFFSETS).contains("now starts at offset"));
+    // A silent replica may have the record, although it is not fenced yet.
+    let follower = leader % 3 + 1;
+    cluster.broker(follower).pause();
+    assert_eq!(empty_offsets(&cluster, leader), ErrorCode::InvalidTopicException.code());
+    cluster.broker(follower).resume();
+    wait_for("the empty partition", PATIENCE, || {
+        try_order(&cluster, &DISCARD_OFFSETS).1.contains("now starts at offset").then_some(())
+    });
     cluster.wait_for_isr(OFFSETS, 0, 3);
     assert!(order(&cluster, &consume).starts_with("0\n"));
 }
@@ -476,4 +476,16 @@ fn files(directory: &Path, part: &str) -> Vec<PathBuf> {
     found.retain(|path| path.to_string_lossy().contains(part));
     assert!(!found.is_empty(), "no file with {part} in {}", directory.display());
     found
+}
+
+/// Asks `leader` to empty the partition of offsets, and returns the error code.
+fn empty_offsets(cluster: &Cluster, leader: i32) -> i16 {
+    let request = DeleteRecordsRequest {
+        topics: vec![DeleteRecordsTopic {
+            name: OFFSETS.to_owned(),
+            partitions: vec![DeleteRecordsPartition { offset: -1, ..Default::default() }],
+        }],
+        ..Default::default()
+    };
+    connect_to(cluster, leader).call(2, &request).unwrap().topics[0].partitions[0].error_code
 }

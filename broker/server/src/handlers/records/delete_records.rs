@@ -4,15 +4,15 @@
 //! in-sync replicas delete them instead. As in Kafka, this also applies to records of open transactions.
 //!
 //! An internal topic cannot be trimmed. But its coordinator cannot load a corrupt log, so an
-//! administrator may empty such a log if the partition has no other replica.
+//! administrator may empty such a log if no other replica can repair it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::UNDO_RETENTION;
-use varve_metadata::{MetadataImage, PartitionImage};
 use varve_partition::leadership::leader_partition;
 use varve_partition::shard::PartitionHandle;
 use varve_partition::shard::StartedDeletion;
@@ -20,12 +20,13 @@ use varve_partition::shard::error_codes::delete_records_error;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::DropReason;
+use varve_protocol::messages::FetchCopiesRequest;
 use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
 use varve_protocol::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
     DeleteRecordsResponse, DeleteRecordsTopic, DeleteRecordsTopicResult,
 };
-use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex, TopicIdPartition};
 use varve_runtime::vitals::SpaceLevel;
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -40,6 +41,8 @@ const HIGH_WATERMARK: i64 = -1;
 const TOPICS_AT_ONCE_MAX: usize = 8;
 /// The controller gets this long, whatever the request says.
 const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// A replica that does not respond within this time may have the corrupt records.
+const COPIES_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Handler for DeleteRecordsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -233,17 +236,17 @@ async fn check(
     let name = TopicIdPartition { topic_id: topic.id, partition };
     let handle = leader_partition(&image, &broker.partitions, &name, -1);
     if topic.is_internal {
-        let has_one_replica =
-            topic.partition(partition).is_some_and(|known| is_only_copy(&image, known));
-        if wanted.offset != HIGH_WATERMARK || topic.is_tiered() || !has_one_replica {
+        if wanted.offset != HIGH_WATERMARK || topic.is_tiered() {
             return Err(ErrorCode::InvalidTopicException);
         }
         let handle = handle?;
         let end = handle.high_watermark();
-        if handle.first_unreadable().await.is_none_or(|first| first >= end) {
+        let corrupt = handle.first_unreadable().await.filter(|first| *first < end);
+        let corrupt = corrupt.ok_or(ErrorCode::InvalidTopicException)?;
+        context.gate.check(Operation::Alter, Resource::CLUSTER).map_err(|denial| denial.code)?;
+        if !is_only_copy(broker, &image, name, corrupt).await {
             return Err(ErrorCode::InvalidTopicException);
         }
-        context.gate.check(Operation::Alter, Resource::CLUSTER).map_err(|denial| denial.code)?;
         return Ok((handle, end));
     }
     let handle = handle?;
@@ -260,10 +263,35 @@ async fn check(
     }
 }
 
-/// Whether no other replica can repair the log of the leader. The controller adds replicas to an
-/// internal partition at once. One that has copied the records repairs them as long as it runs.
-fn is_only_copy(image: &MetadataImage, partition: &PartitionImage) -> bool {
-    let is_running = |id| image.broker(id).is_some_and(|broker| !broker.is_fenced);
-    let mut followers = partition.replicas.iter().filter(|id| Some(**id) != partition.leader);
-    partition.isr.len() == 1 && followers.all(|id| partition.adding.contains(id) && is_running(*id))
+/// Whether no other replica can repair the leader's log at `corrupt`. The controller adds replicas to
+/// an internal partition at once, so they are allowed if they confirm that they lack that record.
+async fn is_only_copy(
+    broker: &Broker,
+    image: &MetadataImage,
+    name: TopicIdPartition,
+    corrupt: Offset,
+) -> bool {
+    let Some(partition) = image.partition(&name) else { return false };
+    for id in partition.replicas.iter().filter(|id| Some(**id) != partition.leader) {
+        // A broker that is still starting responds without records.
+        let is_running = image.broker(*id).is_some_and(|known| !known.is_fenced);
+        let is_added = partition.adding.contains(id) && !partition.isr.contains(id);
+        if !is_running || !is_added || has_record(broker, *id, name, corrupt).await != Some(false) {
+            return false;
+        }
+    }
+    true
+}
+
+/// `None` if the replica does not respond.
+async fn has_record(
+    broker: &Broker,
+    replica: BrokerId,
+    TopicIdPartition { topic_id, partition }: TopicIdPartition,
+    offset: Offset,
+) -> Option<bool> {
+    let peers = broker.forwarder.as_ref()?.peers();
+    let request = FetchCopiesRequest { broker_epoch: peers.epoch(), topic_id, partition, offset };
+    let response = peers.private_link(replica)?.request(&request, COPIES_TIMEOUT).await.ok()?;
+    Some(!response.records.is_empty())
 }
