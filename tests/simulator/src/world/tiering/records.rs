@@ -13,9 +13,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use varve_client::{
-    Admin, IsolationLevel, OffsetSpec, ProducerRecord, RecordMetadata, TopicPartition,
+    Admin, IsolationLevel, OffsetSpec, ProducerRecord, PurgeTarget, RecordMetadata, TopicPartition,
 };
+use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::ErrorCode;
+use varve_protocol::condition::Condition;
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic, PartitionData};
 use varve_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -30,6 +32,7 @@ use varve_protocol::records::{
 use varve_protocol::vocabulary::{PartitionIndex, ProducerEpoch, ProducerId, TimestampMs};
 use varve_test::simulation::Random;
 
+use super::FRAGILE_TOPICS;
 use super::topics::{BOUNDED, GONE, KEPT, RETENTION_BYTES, SINGLE, UNCLEAN};
 use crate::world::link::{Link, Run, SECOND};
 
@@ -239,10 +242,11 @@ impl State {
 }
 
 /// Deletes all records of a topic if the only copy of one is corrupt, so that uploads and replication continue.
-/// [`UNCLEAN`] has only one copy after its follower has lost cached records.
+/// The topics with two replicas have only one copy after their follower has lost cached records.
 pub(super) async fn give_up_corrupt_records(link: &mut Link, admin: &Admin) {
     let image = link.run.cluster.newest_image().unwrap_or_default();
-    for topic in [SINGLE, UNCLEAN] {
+    give_up_deleted_topic(&image, admin).await;
+    for topic in FRAGILE_TOPICS {
         let partition = image.topic(topic).and_then(|it| it.partitions.first());
         let Some(partition) = partition.filter(|it| it.isr.len() <= 1) else { continue };
         let mut from = match image.topic(topic).is_some_and(|it| it.is_tiered()) {
@@ -262,6 +266,27 @@ pub(super) async fn give_up_corrupt_records(link: &mut Link, admin: &Admin) {
             }
             let Some(last) = decode(&link.run, &data, from).pop() else { break };
             from = last.offset + 1;
+        }
+    }
+}
+
+/// A deleted topic cannot be trimmed. If its only copy holds the backups back, health advises a purge.
+async fn give_up_deleted_topic(image: &MetadataImage, admin: &Admin) {
+    let is_fragile = |topic: &TopicImage| {
+        let has_one_copy = topic.partitions.iter().any(|partition| partition.isr.len() <= 1);
+        &*topic.name == GONE && topic.deleted_by.is_some() && has_one_copy
+    };
+    if !image.stored_topics().any(|topic| is_fragile(topic)) {
+        return;
+    }
+    for broker in image.brokers() {
+        let Ok(described) = admin.describe_broker_conditions(broker.id.0).await else { continue };
+        for condition in described.1 {
+            if let Condition::BackupHeldBack { topic, deleted_by, .. } = condition
+                && topic == GONE
+            {
+                drop(admin.purge(&PurgeTarget::Operation(deleted_by)).await);
+            }
         }
     }
 }
