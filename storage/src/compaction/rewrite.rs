@@ -269,9 +269,9 @@ impl<'a, D: Disk> Rewriter<'a, D> {
     fn retains_empty_batch(&self, header: &BatchHeader) -> bool {
         let is_last_of_producer =
             header.has_producer() && self.rules.last_of_producers.contains(&header.last_offset().0);
-        let base_offset = header.base_offset.0;
-        let starts_epoch =
-            base_offset > self.rules.log_start && self.rules.epoch_starts.contains(&base_offset);
+        // The first epoch starts with the log, which can be inside a batch.
+        let offsets = header.base_offset.0..header.next_offset().0;
+        let starts_epoch = self.rules.epoch_starts.range(offsets).next().is_some();
         is_last_of_producer || starts_epoch || header.next_offset().0 == self.seal.next_offset
     }
 

@@ -29,7 +29,7 @@ fn emptied_batches_name_no_codec_and_keep_their_time() {
 }
 
 /// Regression: a replica that copied a compacted log lacked epochs, or had later starts for them. As
-/// leader, it told a returning replica to cut committed records.
+/// leader, it told a returning replica to cut committed records, or let it keep uncommitted ones.
 #[test]
 fn the_first_batch_of_each_leader_epoch_stays() {
     let mut run = Run::new(SimDisk::new(1)).unwrap();
@@ -43,6 +43,6 @@ fn the_first_batch_of_each_leader_epoch_stays() {
     run.flush().unwrap();
     run.compact();
     let headers = headers_of(&run.reader());
-    let first = headers.iter().take(3).map(|header| (header.base_offset.0, header.record_count));
-    assert_eq!(first.collect::<Vec<_>>(), [(5, 0), (10, 0), (15, 0)]);
+    let first = headers.iter().take(4).map(|header| (header.base_offset.0, header.record_count));
+    assert_eq!(first.collect::<Vec<_>>(), [(0, 0), (5, 0), (10, 0), (15, 0)]);
 }
