@@ -1387,17 +1387,16 @@ fn lacks_uploaded(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
 
 /// Whether the last uploaded record can belong to this log, judged by its epoch.
 ///
-/// A replica learns the start of an epoch from the first batch that it copies. If compaction has
-/// removed the earlier ones, the epoch seems to start later, or is missing.
+/// A replica learns the start of an epoch from the first batch that it copies. If the log starts in
+/// a gap of compaction, its first epoch seems to start later, or is missing.
 fn has_last_epoch(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
     let own = log.epoch_at(Offset(remote.end.0 - 1));
     if own >= Some(remote.end_epoch) {
         return own == Some(remote.end_epoch);
     }
-    let may_lack_epoch = remote.is_copy || own.is_none();
     let next = log.epochs().into_iter().find(|(_, start)| *start >= remote.end);
     next.is_some_and(|(epoch, _)| {
-        epoch == remote.end_epoch || (may_lack_epoch && epoch > remote.end_epoch)
+        epoch == remote.end_epoch || (own.is_none() && epoch > remote.end_epoch)
     })
 }
 
