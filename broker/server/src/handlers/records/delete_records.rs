@@ -7,6 +7,7 @@
 //! administrator may empty such a log if no other replica can repair it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,8 +28,10 @@ use varve_protocol::messages::delete_records::{
     DeleteRecordsResponse, DeleteRecordsTopic, DeleteRecordsTopicResult,
 };
 use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex, TopicIdPartition};
+use varve_runtime::spawn;
 use varve_runtime::vitals::SpaceLevel;
 use varve_sabotage::{self as sabotage, Sabotage};
+use varve_storage::ReadError;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
@@ -43,6 +46,7 @@ const TOPICS_AT_ONCE_MAX: usize = 8;
 const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// A replica that does not respond within this time may have the corrupt records.
 const COPIES_TIMEOUT: Duration = Duration::from_secs(3);
+const SEARCH_STEP_BYTES: usize = 1 << 20;
 
 impl Handler for DeleteRecordsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -241,9 +245,10 @@ async fn check(
         }
         let handle = handle?;
         let end = handle.high_watermark();
-        let corrupt = handle.first_unreadable().await.filter(|first| *first < end);
-        let corrupt = corrupt.ok_or(ErrorCode::InvalidTopicException)?;
+        let suspect = handle.first_unreadable().await.ok_or(ErrorCode::InvalidTopicException)?;
         context.gate.check(Operation::Alter, Resource::CLUSTER).map_err(|denial| denial.code)?;
+        let corrupt = find_corrupt(&handle, suspect..end).await;
+        let corrupt = corrupt.ok_or(ErrorCode::InvalidTopicException)?;
         if !is_only_copy(broker, &image, name, corrupt).await {
             return Err(ErrorCode::InvalidTopicException);
         }
@@ -261,6 +266,22 @@ async fn check(
         offset if (0..=high_watermark.0).contains(&offset) => Ok((handle, Offset(offset))),
         _ => Err(ErrorCode::OffsetOutOfRange),
     }
+}
+
+/// The first offset at which a read fails. The log may only know the segment, whose earlier records
+/// other replicas can copy.
+async fn find_corrupt(handle: &PartitionHandle, mut offsets: Range<Offset>) -> Option<Offset> {
+    let reader = handle.reader().clone();
+    spawn::blocking(move || {
+        loop {
+            match reader.read(offsets.start, SEARCH_STEP_BYTES, offsets.end, true) {
+                Ok(read) if read.len > 0 => offsets.start = read.next_offset,
+                Err(ReadError::Corrupt(_)) if !offsets.is_empty() => return Some(offsets.start),
+                _ => return None,
+            }
+        }
+    })
+    .await
 }
 
 /// Whether no other replica can repair the leader's log at `corrupt`. The controller adds replicas to
