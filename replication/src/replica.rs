@@ -1250,10 +1250,17 @@ impl Replica {
         if batches.bytes.is_empty() {
             return Ok(());
         }
+        // An epoch that this broker has led without records must not cover a gap of compaction.
+        let end = self.positions().log_end;
+        if batches.first.as_ref().is_some_and(|first| first.start > end)
+            && cx.log.epochs().last().is_some_and(|(_, start)| *start == end)
+        {
+            self.truncate(end, Disposal::Destroy(Proof::Empty), cx)?;
+        }
         match cx.log.apply(LogChange::Append(&batches.bytes)) {
             // This broker has led an epoch without records. The truncation removes that epoch.
             Err(LogError::StaleEpoch) => {
-                self.truncate(self.positions().log_end, Disposal::Destroy(Proof::Empty), cx)?;
+                self.truncate(end, Disposal::Destroy(Proof::Empty), cx)?;
                 Ok(cx.log.apply(LogChange::Append(&batches.bytes))?)
             }
             result => Ok(result?),
@@ -1387,8 +1394,7 @@ fn lacks_uploaded(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
 
 /// Whether the last uploaded record can belong to this log, judged by its epoch.
 ///
-/// A replica learns the start of an epoch from the first batch that it copies. If the log starts in
-/// a gap of compaction, its first epoch seems to start later, or is missing.
+/// A log that knows no epoch there, or a later start of the same epoch, is no proof of the opposite.
 fn has_last_epoch(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
     let own = log.epoch_at(Offset(remote.end.0 - 1));
     if own >= Some(remote.end_epoch) {
