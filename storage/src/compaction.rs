@@ -11,7 +11,7 @@
 //! - The last batch of each producer stays, without records if they are obsolete. So does the last
 //!   batch of a rewritten file. So there is never a gap at the end of a log, or one that is larger
 //!   than a segment, and followers reach the leader's log end.
-//! - The first batch of each leader epoch stays in the same way. A new replica learns the epochs from
+//! - So do the first and the last batch of each leader epoch. A new replica learns the epochs from
 //!   the batches, and needs their exact starts to tell another replica where their logs diverge.
 //! - Records of aborted transactions are removed, and do not make other records obsolete. Those of
 //!   committed transactions are compacted like all others, and their batches lose the transactional

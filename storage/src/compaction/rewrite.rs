@@ -269,10 +269,10 @@ impl<'a, D: Disk> Rewriter<'a, D> {
     fn retains_empty_batch(&self, header: &BatchHeader) -> bool {
         let is_last_of_producer =
             header.has_producer() && self.rules.last_of_producers.contains(&header.last_offset().0);
-        // The first epoch starts with the log, which can be inside a batch.
-        let offsets = header.base_offset.0..header.next_offset().0;
-        let starts_epoch = self.rules.epoch_starts.range(offsets).next().is_some();
-        is_last_of_producer || starts_epoch || header.next_offset().0 == self.seal.next_offset
+        // A replica learns the epochs from the batches at their ends, wherever its copy begins.
+        let offsets = header.base_offset.0..=header.next_offset().0;
+        let bounds_epoch = self.rules.epoch_starts.range(offsets).next().is_some();
+        is_last_of_producer || bounds_epoch || header.next_offset().0 == self.seal.next_offset
     }
 
     fn stays(&self, batch: &RecordBatch, record: &Record) -> bool {

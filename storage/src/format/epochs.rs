@@ -47,6 +47,13 @@ impl EpochCache {
         true
     }
 
+    /// Adds the epoch of the batch that follows the log end `end`. Compaction keeps the batches at
+    /// both ends of an epoch, so a gap before the very first batch belongs to that batch's epoch.
+    pub(crate) fn assign_batch(&mut self, header: &BatchHeader, end: Offset) {
+        let start = if self.starts.is_empty() { end } else { header.base_offset };
+        self.assign(header.partition_leader_epoch, start);
+    }
+
     /// The largest epoch that is at most `epoch`, and the offset at which it ends. `None` if there
     /// is none, or if `epoch` is newer than all known ones.
     pub(crate) fn end_offset_for(

@@ -125,7 +125,7 @@ impl<D: Disk> LogShared<D> {
     pub(crate) fn publish(&self, header: &BatchHeader) {
         let epoch = header.partition_leader_epoch;
         if self.epochs.read().latest().is_none_or(|latest| latest.epoch < epoch) {
-            self.epochs.write().assign(epoch, header.base_offset);
+            self.epochs.write().assign_batch(header, self.log_end());
         }
         if header.attributes.is_transactional() {
             self.has_transactions.store(true, Ordering::Relaxed);

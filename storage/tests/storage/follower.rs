@@ -71,6 +71,21 @@ fn batches_stay_as_they_are_across_segments_and_gaps() {
     assert_eq!(appended.unwrap().base_offset.0, end);
 }
 
+/// Regression: the first epoch began at its batch. As leader, this replica let a returning one keep
+/// uncommitted records in the gap.
+#[test]
+fn the_first_epoch_covers_a_gap_at_the_log_start() {
+    let mut fixture = Fixture::with_log(9);
+    append(&mut fixture, &[fetched(7, 1, 3, None)]).unwrap();
+    let end_of_older_epoch = |fixture: &mut Fixture| {
+        fixture.shard().log(&partition(0)).unwrap().reader().end_offset_for_epoch(LeaderEpoch(2))
+    };
+    assert_eq!(end_of_older_epoch(&mut fixture), Some((LeaderEpoch(2), Offset(0))));
+    assert_eq!(flush(&mut fixture), [8]);
+    fixture.restart_after_power_cut(3);
+    assert_eq!(end_of_older_epoch(&mut fixture), Some((LeaderEpoch(2), Offset(0))));
+}
+
 #[test]
 fn invalid_fetched_batches_are_rejected_together() {
     let mut fixture = Fixture::with_log(9);
@@ -179,7 +194,7 @@ fn ends_of_epochs_follow_kip_279() {
     assert_eq!(end(5), Some((5, 35)));
     assert_eq!(end(4), Some((2, 30)));
     assert_eq!(end(2), Some((2, 30)));
-    assert_eq!(end(1), Some((1, 10)));
+    assert_eq!(end(1), Some((1, 0)));
     assert_eq!(end(6), None);
     assert_eq!(end(-1), None);
     let log = fixture.shard().log_mut(&partition(0)).unwrap();

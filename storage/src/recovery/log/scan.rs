@@ -174,7 +174,7 @@ impl ScannedLog {
             let is_jump = header.base_offset.0 != seal.next_offset || epochs.latest().is_none();
             // Below the log start, a batch may have no known epoch to compare its own with.
             if least.is_some() || is_jump || header.next_offset().0 > log_start {
-                epochs.assign(epoch, header.base_offset);
+                epochs.assign_batch(header, Offset(seal.next_offset));
             }
             scanned_bytes += header.size() as u64;
             seal.extend(&batch, appended_ms);

@@ -31,7 +31,7 @@ fn emptied_batches_name_no_codec_and_keep_their_time() {
 /// Regression: a replica that copied a compacted log lacked epochs, or had later starts for them. As
 /// leader, it told a returning replica to cut committed records, or let it keep uncommitted ones.
 #[test]
-fn the_first_batch_of_each_leader_epoch_stays() {
+fn the_first_and_the_last_batch_of_each_leader_epoch_stay() {
     let mut run = Run::new(SimDisk::new(1)).unwrap();
     let record = [("key".to_owned(), Some("value".repeat(20)))];
     let now = TimestampMs(run.now);
@@ -43,6 +43,6 @@ fn the_first_batch_of_each_leader_epoch_stays() {
     run.flush().unwrap();
     run.compact();
     let headers = headers_of(&run.reader());
-    let first = headers.iter().take(4).map(|header| (header.base_offset.0, header.record_count));
-    assert_eq!(first.collect::<Vec<_>>(), [(0, 0), (5, 0), (10, 0), (15, 0)]);
+    let first = headers.iter().take(7).map(|header| (header.base_offset.0, header.record_count));
+    assert_eq!(first.collect::<Vec<_>>(), [0, 4, 5, 9, 10, 14, 15].map(|offset| (offset, 0)));
 }
