@@ -16,9 +16,14 @@ message! {
     pub struct FetchCopiesResponse, versions 0..=0, flexible 0 {
         /// The batches may lack tombstones below this offset.
         cleaned_end: Offset = Offset(0), 0..;
-        /// A checksum of the base offsets and leader epochs in `records`; -1 for none.
+        /// A checksum of the base offsets and leader epochs in `records`, or [`Self::UNKNOWN`].
         offsets_checksum: i64 = -1, 0..;
         /// Empty if the broker cannot read that offset, or does not know the sender's epoch.
         records: RecordSet = RecordSet::default(), 0..;
     }
+}
+
+impl FetchCopiesResponse {
+    /// The checksum of a broker that cannot tell whether it has the offset, such as during its start.
+    pub const UNKNOWN: i64 = -1;
 }

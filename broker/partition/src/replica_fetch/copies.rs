@@ -11,7 +11,7 @@ use varve_protocol::messages::{FetchCopiesRequest, FetchCopiesResponse};
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
 use varve_replication::{Copies, CopyRequest};
 use varve_runtime::{Executor, clock, spawn};
-use varve_storage::OffsetsChecksum;
+use varve_storage::{OffsetsChecksum, ReadError};
 
 use crate::reader::record_set;
 use crate::shard::Partitions;
@@ -149,7 +149,11 @@ pub async fn read_copies(
             },
             Err(error) => {
                 handle.report(&error);
-                FetchCopiesResponse::default()
+                let offsets_checksum = match error {
+                    ReadError::Io { .. } => FetchCopiesResponse::UNKNOWN,
+                    _ => OffsetsChecksum::of(&[]).value().into(),
+                };
+                FetchCopiesResponse { offsets_checksum, ..Default::default() }
             }
         }
     })
@@ -158,6 +162,7 @@ pub async fn read_copies(
 
 #[cfg(test)]
 mod tests {
+    use varve_protocol::vocabulary::PartitionIndex;
     use varve_storage::SimDisk;
 
     use super::*;
@@ -174,5 +179,18 @@ mod tests {
         assert_eq!(response.records.to_bytes().unwrap(), batch(3, 3));
         assert_eq!(response.offsets_checksum, i64::from(OffsetsChecksum::of(&batch(3, 3)).value()));
         assert_eq!(response.cleaned_end, Offset(2));
+    }
+
+    #[tokio::test]
+    async fn only_an_open_log_can_tell_that_it_lacks_a_record() {
+        let partitions = lead(&open(SimDisk::new(1)));
+        for (partition, is_unknown) in [(TP.partition, false), (PartitionIndex(99), true)] {
+            let topic_id = TP.topic_id;
+            let offset = Offset(1000);
+            let request = FetchCopiesRequest { broker_epoch: None, topic_id, partition, offset };
+            let response = read_copies(&partitions, &request).await;
+            assert!(response.records.is_empty());
+            assert_eq!(response.offsets_checksum == FetchCopiesResponse::UNKNOWN, is_unknown);
+        }
     }
 }

@@ -21,12 +21,12 @@ use varve_partition::shard::error_codes::delete_records_error;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::DropReason;
-use varve_protocol::messages::FetchCopiesRequest;
 use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
 use varve_protocol::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
     DeleteRecordsResponse, DeleteRecordsTopic, DeleteRecordsTopicResult,
 };
+use varve_protocol::messages::{FetchCopiesRequest, FetchCopiesResponse};
 use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex, TopicIdPartition};
 use varve_runtime::spawn;
 use varve_runtime::vitals::SpaceLevel;
@@ -294,17 +294,15 @@ async fn is_only_copy(
 ) -> bool {
     let Some(partition) = image.partition(&name) else { return false };
     for id in partition.replicas.iter().filter(|id| Some(**id) != partition.leader) {
-        // A broker that is still starting responds without records.
-        let is_running = image.broker(*id).is_some_and(|known| !known.is_fenced);
         let is_added = partition.adding.contains(id) && !partition.isr.contains(id);
-        if !is_running || !is_added || has_record(broker, *id, name, corrupt).await != Some(false) {
+        if !is_added || has_record(broker, *id, name, corrupt).await != Some(false) {
             return false;
         }
     }
     true
 }
 
-/// `None` if the replica does not respond.
+/// `None` if the replica does not respond, or cannot tell.
 async fn has_record(
     broker: &Broker,
     replica: BrokerId,
@@ -314,5 +312,6 @@ async fn has_record(
     let peers = broker.forwarder.as_ref()?.peers();
     let request = FetchCopiesRequest { broker_epoch: peers.epoch(), topic_id, partition, offset };
     let response = peers.private_link(replica)?.request(&request, COPIES_TIMEOUT).await.ok()?;
-    Some(!response.records.is_empty())
+    let is_known = response.offsets_checksum != FetchCopiesResponse::UNKNOWN;
+    is_known.then(|| !response.records.is_empty())
 }
