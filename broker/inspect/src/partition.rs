@@ -160,7 +160,7 @@ fn corrupt_records(at: &TopicPartition, leader: i32) -> Finding {
     Finding::new("corrupt-records", format!("{topic}/{partition} has corrupt records"))
         .evidence(format!("its leader, broker {leader}, cannot read them, so {effect}"))
         .next(
-            "if this stays, no replica can repair them; see docs/tasks/recovery/corrupt-data.md",
+            "start its other replicas; if this stays, see docs/tasks/recovery/corrupt-data.md",
             format!("varve topic discard-corrupt {topic} -p {partition} --dry-run"),
         )
 }

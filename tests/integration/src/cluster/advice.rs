@@ -97,6 +97,27 @@ fn seek_past_lost_records_or_delete_them() {
     check_records(&cluster, CORRUPT + 1..RECORDS + 1);
 }
 
+/// Regression: the trim could not be undone, although the stopped replica had all records.
+#[test]
+fn a_trim_of_corrupt_records_can_be_undone_while_a_replica_is_stopped() {
+    let mut cluster = start(TOPIC, 3, &[("internal.segment.bytes", "1024")]);
+    write(&cluster, 0..RECORDS);
+    assert!(cluster.broker(3).terminate().success());
+    cluster.wait_for_isr(TOPIC, 0, 2);
+    for broker in 1..=2 {
+        corrupt_record(&data(&cluster, broker));
+    }
+    wait_for("CORRUPT_MESSAGE", PATIENCE, || {
+        (1..=2).any(|broker| reports_corruption(&cluster, broker)).then_some(())
+    });
+    let offset = (CORRUPT + 1).to_string();
+    order(&cluster, &["topic", "trim-prefix", TOPIC, "-p", "0", "--offset", &offset]);
+    cluster.broker(3).restart();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    order(&cluster, &["undo", "--topic", TOPIC]);
+    check_records(&cluster, 0..RECORDS);
+}
+
 /// Regression: `why group` blamed the consumers, and `why partition` also the intact partitions.
 #[test]
 fn why_names_the_corrupt_partition() {
@@ -427,11 +448,13 @@ pub(super) fn check_set_aside(data: &Path, numbers: std::ops::Range<usize>) {
 
 #[track_caller]
 fn wait_for_corrupt_message(cluster: &Cluster, broker: i32) {
-    wait_for("CORRUPT_MESSAGE", PATIENCE, || {
-        let offset = i64::try_from(CORRUPT).unwrap();
-        let (code, ..) = connect_to(cluster, broker).fetch(TOPIC, 0, offset, 100).ok()?;
-        (code == ErrorCode::CorruptMessage).then_some(())
-    });
+    wait_for("CORRUPT_MESSAGE", PATIENCE, || reports_corruption(cluster, broker).then_some(()));
+}
+
+fn reports_corruption(cluster: &Cluster, broker: i32) -> bool {
+    let offset = i64::try_from(CORRUPT).unwrap();
+    let fetched = connect_to(cluster, broker).fetch(TOPIC, 0, offset, 100);
+    fetched.is_ok_and(|(code, ..)| code == ErrorCode::CorruptMessage)
 }
 
 #[track_caller]

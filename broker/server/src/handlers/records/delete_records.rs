@@ -196,8 +196,12 @@ async fn drop_reason(
 ) -> Option<DropReason> {
     let layers = broker.metadata.layers(image);
     let topic = image.stored_topic(handle.partition().topic_id)?;
-    // Another in-sync replica would repair the log.
-    let is_alone = handle.role().isr.len() == 1;
+    // Another in-sync replica would repair the log, and a stopped one may do so later.
+    let is_running = |id: &BrokerId| image.broker(*id).is_some_and(|known| !known.is_fenced);
+    let is_alone = handle.role().isr.len() == 1
+        && image
+            .partition(&handle.partition())
+            .is_some_and(|at| at.replicas.iter().all(is_running));
     let lost = handle.remote().log.lost();
     if topic.is_internal {
         Some(DropReason::Damaged)
