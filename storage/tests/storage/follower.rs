@@ -4,8 +4,10 @@
 use bytes::Bytes;
 use varve_protocol::records::{BatchError, BatchHeader};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
-use varve_storage::{AppendBatchesError, AppendOrigin};
+use varve_storage::config::ShardId;
+use varve_storage::{AppendBatchesError, AppendOrigin, LogShard};
 
+use crate::fixture::files::first_dir;
 use crate::fixture::{Destroy, Fixture, batch, partition, read_all, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(10_000);
@@ -84,6 +86,22 @@ fn the_first_epoch_covers_a_gap_at_the_log_start() {
     assert_eq!(flush(&mut fixture), [8]);
     fixture.restart_after_power_cut(3);
     assert_eq!(end_of_older_epoch(&mut fixture), Some((LeaderEpoch(2), Offset(0))));
+}
+
+#[test]
+fn the_first_epoch_covers_that_gap_after_the_loss_of_the_state_file() {
+    let mut fixture = Fixture::with_log(9);
+    for number in 0..200 {
+        append(&mut fixture, &[fetched(7 + number * 5, 5, 3, None)]).unwrap();
+    }
+    flush(&mut fixture);
+    fixture.advance_start(0, 1).unwrap();
+    fixture.shard().close().unwrap();
+    let disk = fixture.disk.after_kill();
+    disk.flip_bit(&format!("{}/partition.state", first_dir(&disk)), 20, 1);
+    let (shard, _) = LogShard::open(disk, ShardId(0), tiny_options(), NOW).unwrap();
+    let reader = shard.log(&partition(0)).unwrap().reader();
+    assert_eq!(reader.epoch_at(Offset(1)), Some(LeaderEpoch(3)));
 }
 
 #[test]

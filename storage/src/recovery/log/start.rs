@@ -186,7 +186,11 @@ impl ScanStart {
             let segment =
                 SegmentEpochs::read(files, number, &seal, !self.unsealed.contains(&number))?;
             for (epoch, start_offset) in segment.starts {
-                let is_new = found.assign(epoch, start_offset);
+                // As in `EpochCache::assign_batch`.
+                let is_first = found.latest().or(expected.epochs().latest()).is_none();
+                let start =
+                    if is_first { start_offset.min(Offset(log_start)) } else { start_offset };
+                let is_new = found.assign(epoch, start);
                 if let Some(offset) = cut.take().filter(|_| is_new) {
                     return lost_from(offset);
                 }
