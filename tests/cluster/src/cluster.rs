@@ -93,6 +93,7 @@ impl TestCluster {
             seed: 1,
             racks: Vec::new(),
             timing,
+            checks_invariants: true,
             configure: |_, _| (),
             bucket: None,
         }
@@ -399,6 +400,7 @@ pub struct TestClusterBuilder {
     seed: u64,
     racks: Vec<String>,
     timing: Timing,
+    checks_invariants: bool,
     configure: Configure,
     bucket: Option<SimBucket>,
 }
@@ -426,6 +428,13 @@ impl TestClusterBuilder {
         let count = i32::try_from(racks.len()).unwrap_or(i32::MAX);
         self = self.brokers(count);
         self.racks = racks;
+        self
+    }
+
+    /// Does not check varve's invariants after each step. Those checks take time in proportion to all partitions, so a
+    /// cluster with thousands of them hardly advances.
+    pub fn without_invariants(mut self) -> Self {
+        self.checks_invariants = false;
         self
     }
 
@@ -459,7 +468,7 @@ impl TestClusterBuilder {
     /// # Panics
     /// Outside of a tokio runtime, and if the brokers do not come up.
     pub async fn start(self) -> TestCluster {
-        let Self { seed, racks, timing, configure, bucket } = self;
+        let Self { seed, racks, timing, checks_invariants, configure, bucket } = self;
         let mut random = Random::new(seed);
         let simulation = Simulation::new(racks.len(), timing, random.draw());
         let disks: Vec<_> = racks.iter().map(|_| SimDisk::new(random.draw())).collect();
@@ -471,7 +480,7 @@ impl TestClusterBuilder {
         let voters = (0..(racks.len().min(VOTERS_MAX) - 1) | 1).map(id_of).collect();
         let state = Mutex::new(State {
             machines,
-            invariants: Invariants::default(),
+            invariants: if checks_invariants { Invariants::default() } else { Invariants::ended() },
             coverage: Coverage::default(),
             step_count: 0,
             voters,

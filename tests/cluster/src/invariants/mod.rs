@@ -148,6 +148,11 @@ pub struct Invariants {
 }
 
 impl Invariants {
+    /// Invariants that check nothing.
+    pub(crate) fn ended() -> Self {
+        Self { has_ended: true, ..Self::default() }
+    }
+
     /// The invariants of a cluster that was recovered from the loss of its quorum. Its partitions may have lost records.
     #[must_use]
     pub fn after_recovery(before: &Self) -> Self {

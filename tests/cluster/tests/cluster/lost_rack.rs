@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use varve_client::{CommitPolicy, ConfigChange, ConfigResource, NewTopic};
-use varve_test::TestCluster;
+use varve_test::{TestCluster, TestClusterBuilder};
 
 use crate::{reader, send};
 
@@ -14,11 +14,11 @@ const RACKS: i32 = 5;
 const PARTITIONS: i32 = 100;
 const SECOND: Duration = Duration::from_secs(1);
 
-fn lose_a_rack(broker_count: i32, topic_count: usize) {
+fn lose_a_rack(builder: TestClusterBuilder, broker_count: i32, topic_count: usize) {
     varve_test::run(async {
         let rack_of = |id: i32| (id - 1) % RACKS;
         let racks = (1..=broker_count).map(|id| rack_of(id).to_string());
-        let cluster = TestCluster::builder().racks(racks).start().await;
+        let cluster = builder.racks(racks).start().await;
         let client = cluster.client().await;
         let admin = client.admin();
         let delay = [ConfigChange::set("broker.replacement.delay.ms", "5000")];
@@ -73,11 +73,11 @@ fn lose_a_rack(broker_count: i32, topic_count: usize) {
 
 #[test]
 fn ten_brokers_replace_a_rack() {
-    lose_a_rack(10, 1);
+    lose_a_rack(TestCluster::builder(), 10, 1);
 }
 
 #[test]
 #[ignore = "takes minutes; the nightly checks run it"]
 fn fifty_brokers_with_20_000_partitions_replace_a_rack() {
-    lose_a_rack(50, 200);
+    lose_a_rack(TestCluster::builder().without_invariants(), 50, 200);
 }
