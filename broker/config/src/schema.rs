@@ -340,7 +340,7 @@ settings! {
         /// Applies `admin_password_file` at the start even if the cluster has an administrator.
         reset_admin: bool = false;
         /// Map the subject of a certificate to the name of a user, like Kafka's
-        /// `ssl.principal.mapping.rules`: "RULE:^CN=([^,]+).*$/$1/L" or "DEFAULT". The first matching rule
+        /// `ssl.principal.mapping.rules`: `RULE:^CN=([^,]+).*$/$1/L` or `DEFAULT`. The first matching rule
         /// applies. If none matches, the client is rejected.
         principal_rules: Vec<String> = vec!["DEFAULT".to_owned()];
         /// After this time, a client must log in with SASL again. A session also ends with its token.

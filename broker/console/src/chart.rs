@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use varve_inspect::timestamp::readable;
 use varve_inspect::units::span;
 
@@ -24,7 +24,7 @@ pub(crate) struct Chart<'a> {
 }
 
 impl Chart<'_> {
-    pub(crate) fn draw(&self, series: &[(&str, Points)]) -> Markup {
+    pub(crate) fn draw(&self, series: &[(&str, Points)]) -> Html {
         let points = || series.iter().flat_map(|(_, points)| points);
         let top = round_up(points().map(|(_, value)| *value).max().unwrap_or(0), self.base);
         let first_ms = points().map(|(time_ms, _)| *time_ms).min().unwrap_or(self.now_ms);

@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::extract::Query;
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use varve_client::acl::{Operation, Resource};
 use varve_client::activity::BrokerActivity;
 use varve_client::quota::QuotaKey;
@@ -34,7 +34,7 @@ const TABS: [(&str, &str); 5] = [
     ("/ui/transactions", "Transactions"),
 ];
 
-fn frame(title: &str, content: Markup) -> Page {
+fn frame(title: &str, content: Html) -> Page {
     let body = html! {
         h1 { "Cluster" }
         nav.tabs aria-label="Cluster" {
@@ -52,11 +52,11 @@ fn denied(title: &str, operation: Operation) -> Page {
         .status(axum::http::StatusCode::FORBIDDEN)
 }
 
-fn card(title: &str, command: &str, content: Markup) -> Markup {
+fn card(title: &str, command: &str, content: Html) -> Html {
     html! { section.card aria-label=(title) { header { h2 { (title) } code.muted { (command) } } (content) } }
 }
 
-fn partition_link(at: &TopicPartition) -> Markup {
+fn partition_link(at: &TopicPartition) -> Html {
     html! { a href={ "/ui/topics/" (at.topic) "/partitions" } { (at.topic) "/" (at.partition) } }
 }
 

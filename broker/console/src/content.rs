@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
-use maud::{Markup, html};
+use maud::{Html, html};
 use varve_decode::{DecodeError, Outcome};
 use varve_inspect::units::size;
 
@@ -39,7 +39,7 @@ fn text_of(bytes: &[u8], bytes_max: usize) -> Option<&str> {
 }
 
 /// One line for a table.
-pub(crate) fn preview(bytes: Option<&Bytes>) -> Markup {
+pub(crate) fn preview(bytes: Option<&Bytes>) -> Html {
     let Some(bytes) = bytes else { return html! { span.muted { "null" } } };
     match text_of(bytes, 4 * PREVIEW_CHARACTERS_MAX + 4) {
         Some(text) => html! { (visible(text, PREVIEW_CHARACTERS_MAX)) },
@@ -50,7 +50,7 @@ pub(crate) fn preview(bytes: Option<&Bytes>) -> Markup {
 }
 
 /// Like [`preview`], for a key or a value.
-pub(crate) fn decoded_preview(bytes: Option<&Bytes>, outcome: &Outcome) -> Markup {
+pub(crate) fn decoded_preview(bytes: Option<&Bytes>, outcome: &Outcome) -> Html {
     match outcome {
         Ok(Some(decoded)) => html! {
             span.badge.accent { (decoded.format.name()) } " " (visible(&decoded.json, PREVIEW_CHARACTERS_MAX))
@@ -60,7 +60,7 @@ pub(crate) fn decoded_preview(bytes: Option<&Bytes>, outcome: &Outcome) -> Marku
 }
 
 /// Says why something is not decoded. The reason can quote a schema.
-pub(crate) fn explain(error: &DecodeError) -> Markup {
+pub(crate) fn explain(error: &DecodeError) -> Html {
     html! {
         (visible(&error.to_string(), 600)) "."
         @if let DecodeError::NoRegistry(_) = error { " Set " code { "schema_registry.url" } " in the file of this broker." }
@@ -68,7 +68,7 @@ pub(crate) fn explain(error: &DecodeError) -> Markup {
 }
 
 /// A card with all views that fit, and the best one selected. `url` returns the bytes.
-pub(crate) fn viewer(title: &str, bytes: Option<&Bytes>, outcome: &Outcome, url: &str) -> Markup {
+pub(crate) fn viewer(title: &str, bytes: Option<&Bytes>, outcome: &Outcome, url: &str) -> Html {
     let Some(bytes) = bytes else {
         return html! { section.card { header { h2 { (title) } } pre.muted { "null" } } };
     };
@@ -122,7 +122,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Indents valid JSON. It keeps the order of the keys and all digits, which a parser would not.
-fn json(text: &str) -> Markup {
+fn json(text: &str) -> Html {
     let mut rest = text.trim();
     let mut depth = 0;
     let mut parts = Vec::new();
@@ -172,7 +172,8 @@ mod tests {
 
     #[test]
     fn json_keeps_its_order_its_digits_and_its_escapes() {
-        let shown = json(r#" {"z":12345678901234567890123,"a":[ ],"<":["\\","\",}"],"e":{}} "#).0;
+        let shown = json(r#" {"z":12345678901234567890123,"a":[ ],"<":["\\","\",}"],"e":{}} "#)
+            .into_string();
         let plain =
             ["<b>", "</b>", "<i>", "</i>"].iter().fold(shown, |text, tag| text.replace(tag, ""));
         assert_eq!(

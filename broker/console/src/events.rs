@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use varve_client::{ClusterEvent, Subject, Transition};
 use varve_inspect::units::plural;
 
@@ -13,7 +13,7 @@ const ROWS_SHOWN: usize = 12;
 const CHANGES_SHOWN: usize = 20;
 
 /// `events` has the oldest first.
-pub(crate) fn card(events: &[ClusterEvent], now_ms: i64) -> Markup {
+pub(crate) fn card(events: &[ClusterEvent], now_ms: i64) -> Html {
     let rows = events.chunk_by(have_one_cause).rev().flat_map(|events| rows(events, now_ms));
     html! {
         section.card aria-label="Events" {
@@ -41,8 +41,8 @@ fn is_of_partitions(event: &ClusterEvent) -> bool {
 }
 
 /// The rows for events with one cause, newest first. The row of a broker includes its partitions.
-fn rows(events: &[ClusterEvent], now_ms: i64) -> Vec<Markup> {
-    let row = |event: &ClusterEvent, subject: &str, change: Markup| {
+fn rows(events: &[ClusterEvent], now_ms: i64) -> Vec<Html> {
+    let row = |event: &ClusterEvent, subject: &str, change: Html| {
         html! {
             tr { td.muted.nowrap { (ago(event.time_ms, now_ms)) } td { (visible(subject, 120)) } td { (change) } td.muted { (visible(&event.reason.to_string(), 200)) } }
         }
@@ -87,7 +87,7 @@ fn partitions(changes: &[&ClusterEvent]) -> String {
     plural(unlisted.saturating_add(listed.len() as u64), "partition")
 }
 
-fn details(summary: &str, changes: &[&ClusterEvent]) -> Markup {
+fn details(summary: &str, changes: &[&ClusterEvent]) -> Html {
     html! {
         details {
             summary { (visible(summary, 200)) }

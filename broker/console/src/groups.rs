@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Extension;
 use axum::extract::Query;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use varve_client::acl::{Operation, Resource};
 use varve_client::{ConfigResource, GroupDescription, GroupLag, LagSample};
@@ -96,7 +96,7 @@ pub(crate) async fn list(
 }
 
 /// The heading of a page below that of a group.
-pub(crate) fn subheading(group: &str, title: &str) -> Markup {
+pub(crate) fn subheading(group: &str, title: &str) -> Html {
     html! { div.heading { h1 { a.muted href="/ui/groups" { "Groups" } span.muted { " / " (group_link(group)) " / " } (title) } } }
 }
 
@@ -161,7 +161,7 @@ async fn dead_letter_topic(visit: &Visit, group: &str) -> Option<String> {
     setting?.value.filter(|topic| !topic.is_empty())
 }
 
-fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Markup {
+fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Html {
     let assigned = group.members.iter().flat_map(|member| {
         member.assignment.iter().map(move |at| ((&*at.topic, at.partition), member))
     });
@@ -197,7 +197,7 @@ fn partitions(lag: &GroupLag, group: &GroupDescription, listing: &Listing) -> Ma
     }
 }
 
-fn members(group: &GroupDescription) -> Markup {
+fn members(group: &GroupDescription) -> Html {
     let rows = html! {
         @for member in group.members.iter().take(MEMBERS_SHOWN) {
             tr {

@@ -2,7 +2,7 @@
 
 use axum::response::Redirect;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use varve_client::history::{OperationId, OperationState};
 use varve_client::{ClusterEvent, DescribedOperation, Transition, Undo};
@@ -58,7 +58,7 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Result<Page, Pag
     Ok(Page::new("History", body).section(Section::History))
 }
 
-fn undo_dialog(event: &ClusterEvent, operation: &DescribedOperation) -> Markup {
+fn undo_dialog(event: &ClusterEvent, operation: &DescribedOperation) -> Html {
     let dialog = Dialog {
         button: "Undo",
         title: "Undo the operation",

@@ -4,7 +4,7 @@
 use axum::Extension;
 use axum::extract::Query;
 use axum::http::{HeaderMap, header};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use varve_client::{ClusterEvent, ConfigResource};
 use varve_inspect::impact::{Impact, cluster_name};
@@ -56,7 +56,7 @@ async fn find_operation(visit: &Visit, id: Option<u64>) -> Option<ClusterEvent> 
         .find(|event| event.operation.as_ref().is_some_and(|operation| operation.id.0 == id))
 }
 
-pub(crate) async fn describe(visit: &Visit, headers: &HeaderMap, impact: &Impact) -> Markup {
+pub(crate) async fn describe(visit: &Visit, headers: &HeaderMap, impact: &Impact) -> Html {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let cluster = cluster_name(&visit.admin, host.unwrap_or("this address")).await;
     html! {

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use varve_inspect::units::count;
 
@@ -40,7 +40,7 @@ impl Listing {
         all.chunks(ROWS_MAX).nth(self.page_of(all.len())).unwrap_or_default()
     }
 
-    pub(crate) fn search_box(&self, label: &str) -> Markup {
+    pub(crate) fn search_box(&self, label: &str) -> Html {
         html! {
             form.search role="search" {
                 input type="search" name="filter" value=(self.filter) placeholder=(label) aria-label=(label);
@@ -50,7 +50,7 @@ impl Listing {
     }
 
     /// Links to the other pages. They keep the parameters in `kept`.
-    pub(crate) fn pager(&self, total: usize, kept: &[(&str, &str)]) -> Markup {
+    pub(crate) fn pager(&self, total: usize, kept: &[(&str, &str)]) -> Html {
         let page = self.page_of(total);
         let link =
             |page: usize| self.url(kept, &[("sort", &self.sort), ("page", &page.to_string())]);
@@ -75,7 +75,7 @@ impl Listing {
     }
 
     /// A link that sorts by a column, or reverses its order. Numbers start with the largest.
-    fn heading(&self, heading: &str, kept: &[(&str, &str)]) -> Markup {
+    fn heading(&self, heading: &str, kept: &[(&str, &str)]) -> Html {
         let is_number = heading.starts_with('#');
         let name = heading.trim_start_matches('#');
         let order = self.order_of(name);
@@ -119,7 +119,7 @@ pub(crate) struct Table<'a, T> {
     listing: &'a Listing,
     kept: &'a [(&'a str, &'a str)],
     items: Vec<&'a T>,
-    headings: Vec<Markup>,
+    headings: Vec<Html>,
 }
 
 impl<'a, T> Table<'a, T> {
@@ -140,7 +140,7 @@ impl<'a, T> Table<'a, T> {
     }
 
     /// Shows the chosen page. `cells` returns those of one row.
-    pub(crate) fn show(self, cells: impl Fn(&'a T) -> Markup) -> Markup {
+    pub(crate) fn show(self, cells: impl Fn(&'a T) -> Html) -> Html {
         let headings = html! { @for heading in &self.headings { (heading) } };
         let rows = html! { @for item in self.listing.rows(&self.items) { tr { (cells(item)) } } };
         html! { (table_with_cells(headings, rows)) (self.listing.pager(self.items.len(), self.kept)) }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::Extension;
-use maud::{Markup, html};
+use maud::{Html, html};
 use varve_client::activity::ActivitySample;
 use varve_inspect::units::{count, latency, plural, size};
 use varve_inspect::{Facts, why_slow};
@@ -63,7 +63,7 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
     Page::new("Overview", body).section(Section::Overview).refreshed()
 }
 
-fn health(facts: &Facts) -> Markup {
+fn health(facts: &Facts) -> Html {
     let health = facts.overview.health();
     let causes = why_slow(facts);
     let is_quiet = causes.is_empty() && health.warnings.is_empty() && facts.gaps.is_empty();
@@ -112,7 +112,7 @@ fn points(
     points
 }
 
-fn racks(facts: &Facts) -> Markup {
+fn racks(facts: &Facts) -> Html {
     let mut racks: BTreeMap<Option<&str>, Vec<&BrokerOverview>> = BTreeMap::new();
     facts
         .overview
@@ -131,7 +131,7 @@ fn racks(facts: &Facts) -> Markup {
     }
 }
 
-fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
+fn broker(facts: &Facts, broker: &BrokerOverview) -> Html {
     let id = broker.id;
     let overview = &facts.overview;
     let activity = facts.activity.get(&id);
@@ -150,7 +150,7 @@ fn broker(facts: &Facts, broker: &BrokerOverview) -> Markup {
     }
 }
 
-pub(crate) fn status_badge(broker: &BrokerOverview) -> Markup {
+pub(crate) fn status_badge(broker: &BrokerOverview) -> Html {
     let tone = match broker.status() {
         BrokerStatus::Alive => "good",
         BrokerStatus::Down | BrokerStatus::Ejected => "bad",

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Response};
-use maud::{DOCTYPE, Markup, html};
+use axum::response::{self, IntoResponse, Response};
+use maud::{DOCTYPE, Html, html};
 use varve_client::{AdminError, ErrorCode};
 use varve_server::http::{ConsoleAccess, ConsoleUser};
 
@@ -40,11 +40,11 @@ pub(crate) struct Page {
     title: String,
     section: Option<Section>,
     is_refreshed: bool,
-    body: Markup,
+    body: Html,
 }
 
 impl Page {
-    pub(crate) fn new(title: impl Into<String>, body: Markup) -> Self {
+    pub(crate) fn new(title: impl Into<String>, body: Html) -> Self {
         Self {
             status: StatusCode::OK,
             title: title.into(),
@@ -146,7 +146,7 @@ impl Page {
                 }
             }
         };
-        (self.status, Html(document.0)).into_response()
+        (self.status, response::Html(document.into_string())).into_response()
     }
 }
 

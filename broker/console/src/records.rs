@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
-use axum::response::{Html, Redirect};
+use axum::response::{self, Redirect};
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use varve_client::acl::{Operation, Resource};
@@ -161,7 +161,7 @@ impl Selection {
         )
     }
 
-    fn form(&self) -> Markup {
+    fn form(&self) -> Html {
         let options = |chosen: &str, all: &[(&str, &str)]| html! { @for (value, text) in all { option value=(value) selected[chosen == *value] { (text) } } };
         html! {
             form.filters role="search" {
@@ -187,7 +187,7 @@ fn time_of(record: &ConsumerRecord) -> String {
         .unwrap_or_else(|_| record.timestamp_ms.to_string())
 }
 
-fn row(DecodedRecord { record, key, value }: &DecodedRecord<'_>) -> Markup {
+fn row(DecodedRecord { record, key, value }: &DecodedRecord<'_>) -> Html {
     html! {
         tr.record {
             td.nowrap { a href=(path_of(&record.topic, record.partition, record.offset)) { (time_of(record)) } }
@@ -224,7 +224,7 @@ async fn records(
     visit: &Visit,
     topic: &TopicDescription,
     selection: &Selection,
-) -> Result<Markup, Page> {
+) -> Result<Html, Page> {
     let (ranges, [omitted, unavailable]) = selection.ranges(visit, topic).await?;
     let live_url = (selection.from == "live").then(|| selection.live_url(&topic.name, &ranges));
     let Scanned { rows, places, record_count, rest, decode_error } =
@@ -269,13 +269,15 @@ pub(crate) async fn live(
     Extension(visit): Extension<Visit>,
     Path(name): Path<String>,
     Query(selection): Query<Selection>,
-) -> Result<Html<String>, Page> {
+) -> Result<response::Html<String>, Page> {
     let (ranges, _) = selection.ranges(&visit, &visit.admin.describe_topic(&name).await?).await?;
     // A partition without a leader keeps its place.
     let places = selection.cursor().into_iter().map(|(number, offset)| (number, offset..offset));
     let next = selection.live_url(&name, &places.chain(ranges.clone()).collect());
     let rows = selection.scan(&visit, &name, ranges).await?.rows;
-    Ok(Html(html! { table data-live=(next) { tbody { @for row in rows { (row) } } } }.0))
+    Ok(response::Html(
+        html! { table data-live=(next) { tbody { @for row in rows { (row) } } } }.into_string(),
+    ))
 }
 
 type Place = Path<(String, i32, i64)>;
@@ -340,7 +342,7 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>, place: Place) -> Re
         .section(Section::Topics))
 }
 
-fn produce_dialog(topic: &str) -> Markup {
+fn produce_dialog(topic: &str) -> Html {
     let action = format!("/ui/topics/{topic}");
     Dialog { button: "Produce", title: "Produce a record", action: &action, done: "The record was produced.", confirms: None }.with(html! {
         div.pair {

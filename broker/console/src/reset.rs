@@ -4,7 +4,7 @@ use axum::extract::Query;
 use axum::http::HeaderMap;
 use axum::response::Redirect;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use varve_client::{CommittedOffset, GroupLag, OffsetSpec, TopicPartition};
 use varve_inspect::impact::Offsets;
@@ -118,7 +118,7 @@ async fn new_offsets(visit: &Visit, reset: &Reset) -> Result<Vec<(i32, i64)>, Pa
     Ok(wanted.into_iter().map(within).collect())
 }
 
-fn changes(reset: &Reset, lag: &GroupLag, offsets: &[(i32, i64)]) -> Markup {
+fn changes(reset: &Reset, lag: &GroupLag, offsets: &[(i32, i64)]) -> Html {
     let rows = html! {
         @for (number, new) in offsets {
             @let old = lag.partition(&reset.topic, *number).map(|partition| partition.committed).filter(|old| *old >= 0);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use maud::Markup;
+use maud::Html;
 use memchr::memmem::Finder;
 use varve_client::{
     AdminError, ConsumerRecord, IsolationLevel, OffsetSpec, PartitionDescription, TopicPartition,
@@ -71,11 +71,11 @@ pub(crate) struct Scan<'a> {
     /// "key", "value" or "headers"; anything else means all.
     pub(crate) field: &'a str,
     /// Only the row of a record is kept, because the record holds its whole batch in memory.
-    pub(crate) row: fn(&DecodedRecord<'_>) -> Markup,
+    pub(crate) row: fn(&DecodedRecord<'_>) -> Html,
 }
 
 pub(crate) struct Scanned {
-    pub(crate) rows: Vec<Markup>,
+    pub(crate) rows: Vec<Html>,
     /// The partition and the offset of each row.
     pub(crate) places: Vec<(i32, i64)>,
     pub(crate) record_count: usize,
@@ -110,7 +110,7 @@ struct Reader {
 struct Found {
     offset: i64,
     timestamp_ms: i64,
-    row: Markup,
+    row: Html,
 }
 
 impl Scan<'_> {

@@ -3,7 +3,7 @@
 use axum::extract::Query;
 use axum::response::Redirect;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use varve_client::acl::{
     Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, Resource, ResourceType,
@@ -69,12 +69,12 @@ pub(crate) async fn show(
     Ok(Page::new("Security", body).section(Section::Security))
 }
 
-fn hidden(fields: &[(&str, &str)]) -> Markup {
+fn hidden(fields: &[(&str, &str)]) -> Html {
     html! { @for (name, value) in fields { input type="hidden" name=(name) value=(value); } }
 }
 
 /// A form that removes something from this principal.
-fn removal(button: &str, action: &str, principal: &str, fields: Markup) -> Markup {
+fn removal(button: &str, action: &str, principal: &str, fields: Html) -> Html {
     let dialog = Dialog {
         button,
         title: button,
@@ -85,7 +85,7 @@ fn removal(button: &str, action: &str, principal: &str, fields: Markup) -> Marku
     dialog.with(html! { (hidden(&[("remove", "yes")])) (fields) })
 }
 
-fn user_card(users: &[UserDescription], listing: &Listing, may_change: bool) -> Markup {
+fn user_card(users: &[UserDescription], listing: &Listing, may_change: bool) -> Html {
     let action = "/ui/security/user";
     let password = || html! { label { "Password" input name="password" type="password" required autocomplete="new-password"; } };
     let password_dialog = |user: &str| {
@@ -125,7 +125,7 @@ fn user_card(users: &[UserDescription], listing: &Listing, may_change: bool) -> 
     }
 }
 
-fn role_card(members: &[RoleMember], listing: &Listing, may_change: bool) -> Markup {
+fn role_card(members: &[RoleMember], listing: &Listing, may_change: bool) -> Html {
     let action = "/ui/security/role";
     let rows = html! {
         @for member in listing.rows(members) {
@@ -152,7 +152,7 @@ fn role_card(members: &[RoleMember], listing: &Listing, may_change: bool) -> Mar
     }
 }
 
-fn acl_card(acls: &[Acl], listing: &Listing, may_change: bool) -> Markup {
+fn acl_card(acls: &[Acl], listing: &Listing, may_change: bool) -> Html {
     let action = "/ui/security/acl";
     let table = listing
         .table(acls, &[])
@@ -203,7 +203,7 @@ fn acl_card(acls: &[Acl], listing: &Listing, may_change: bool) -> Markup {
     }
 }
 
-fn denial_card(denials: &[DescribedDenial], now_ms: i64) -> Markup {
+fn denial_card(denials: &[DescribedDenial], now_ms: i64) -> Html {
     let rows = html! {
         @for denial in denials.iter().take(DENIALS_SHOWN) {
             tr {

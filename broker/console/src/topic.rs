@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::{Path, Query};
 use axum::response::Redirect;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use varve_client::acl::{Operation, Resource};
 use varve_client::{
@@ -30,7 +30,7 @@ pub(crate) async fn frame(
     visit: &Visit,
     topic: &TopicDescription,
     tab: &str,
-    content: Markup,
+    content: Html,
 ) -> Result<Page, Page> {
     let name = &topic.name;
     let totals = visit.totals(true).await?;
@@ -109,7 +109,7 @@ pub(crate) async fn partitions(
     Ok(frame(&visit, &topic, "/partitions", content).await?.refreshed())
 }
 
-fn replica(partition: &PartitionDescription, broker: i32) -> Markup {
+fn replica(partition: &PartitionDescription, broker: i32) -> Html {
     html! {
         @if partition.leader == Some(broker) { span.badge.accent { "leader" } }
         @else if partition.isr.contains(&broker) { span.badge.plain { "in sync" } }
@@ -169,7 +169,7 @@ pub(crate) fn config_change(name: &str, value: &str) -> ConfigChange {
     }
 }
 
-fn edit_dialog(topic: &str, entry: &ConfigEntry) -> Markup {
+fn edit_dialog(topic: &str, entry: &ConfigEntry) -> Html {
     let action = format!("/ui/topics/{topic}/settings");
     let confirms = may_delete_records(&entry.name).then_some(topic);
     Dialog {

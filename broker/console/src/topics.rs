@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Query;
 use axum::response::Redirect;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use varve_client::{NewTopic, TopicListing};
 use varve_inspect::units::{setting_value, size};
@@ -76,7 +76,7 @@ pub(crate) async fn list(
     Ok(Page::new("Topics", body).section(Section::Topics).refreshed())
 }
 
-pub(crate) fn reader_links(totals: &Totals, groups: &[&str]) -> Markup {
+pub(crate) fn reader_links(totals: &Totals, groups: &[&str]) -> Html {
     html! {
         @for (index, group) in groups.iter().take(READERS_SHOWN).enumerate() { @if index > 0 { ", " } (group_link(group)) }
         @if groups.len() > READERS_SHOWN { span.muted { " and " (groups.len() - READERS_SHOWN) " more" } }
@@ -84,7 +84,7 @@ pub(crate) fn reader_links(totals: &Totals, groups: &[&str]) -> Markup {
     }
 }
 
-fn create_dialog() -> Markup {
+fn create_dialog() -> Html {
     let dialog = Dialog {
         button: "Create topic",
         title: "Create a topic",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use varve_client::acl::{Operation, Resource};
 use varve_client::{Admin, Client, Dial, Dialing, GroupLag, Stream};
 use varve_decode::{Decoder, Registry};
@@ -54,7 +54,7 @@ pub(crate) struct Totals {
 
 impl Totals {
     /// Says what is missing.
-    pub(crate) fn notices(&self) -> Markup {
+    pub(crate) fn notices(&self) -> Html {
         html! {
             @for id in &self.down { p.card.notice { "Broker " (id) " is down. Partitions without a leader are missing in sizes and lags." } }
             @for id in &self.silent { p.card.notice { "Broker " (id) " does not respond or has no controller, so its groups are missing." } }

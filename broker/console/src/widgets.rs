@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use varve_inspect::Finding;
 use varve_inspect::timestamp::readable;
 use varve_inspect::units::{size, span};
@@ -17,11 +17,11 @@ pub(crate) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
     format!("{path}?{}", query.finish())
 }
 
-pub(crate) fn topic_link(topic: &str) -> Markup {
+pub(crate) fn topic_link(topic: &str) -> Html {
     html! { a href={ "/ui/topics/" (topic) } { (topic) } }
 }
 
-pub(crate) fn group_link(group: &str) -> Markup {
+pub(crate) fn group_link(group: &str) -> Html {
     // A list of longer names would be huge, and the HTTP port would reject the longest as a URL.
     const LINKED_BYTES_MAX: usize = 1_024;
     let link = (group.len() <= LINKED_BYTES_MAX).then(|| url("/ui/group", &[("name", group)]));
@@ -29,12 +29,12 @@ pub(crate) fn group_link(group: &str) -> Markup {
 }
 
 /// A table with these headings. Those that start with `#` are over numbers.
-pub(crate) fn table(headings: &[&str], rows: Markup) -> Markup {
+pub(crate) fn table(headings: &[&str], rows: Html) -> Html {
     let cells = html! { @for heading in headings { th.number[heading.starts_with('#')] scope="col" { (heading.trim_start_matches('#')) } } };
     table_with_cells(cells, rows)
 }
 
-pub(crate) fn table_with_cells(headings: Markup, rows: Markup) -> Markup {
+pub(crate) fn table_with_cells(headings: Html, rows: Html) -> Html {
     html! {
         div.scroll tabindex="0" {
             table {
@@ -45,16 +45,16 @@ pub(crate) fn table_with_cells(headings: Markup, rows: Markup) -> Markup {
     }
 }
 
-pub(crate) fn empty(title: &str, advice: Markup) -> Markup {
+pub(crate) fn empty(title: &str, advice: Html) -> Html {
     html! { div.empty { h3 { (title) } p.muted { (advice) } } }
 }
 
-pub(crate) fn stat(label: &str, value: impl Display) -> Markup {
+pub(crate) fn stat(label: &str, value: impl Display) -> Html {
     html! { div.stat { dt { (label) } dd { (value) } } }
 }
 
 /// The state of a group, by its name in Kafka's protocol.
-pub(crate) fn badge(state: &str) -> Markup {
+pub(crate) fn badge(state: &str) -> Html {
     let tone = match state {
         "Stable" => "good",
         "Dead" => "bad",
@@ -73,12 +73,12 @@ pub(crate) fn or_dash(value: Option<String>) -> String {
     value.unwrap_or_else(|| "–".to_owned())
 }
 
-pub(crate) fn ago(time_ms: i64, now_ms: i64) -> Markup {
+pub(crate) fn ago(time_ms: i64, now_ms: i64) -> Html {
     let age_ms = now_ms.saturating_sub(time_ms).max(0) / 1_000 * 1_000;
     html! { time title={ (readable(time_ms)) " UTC" } { (span(age_ms)) " ago" } }
 }
 
-pub(crate) fn findings(findings: &[Finding], now_ms: i64) -> Markup {
+pub(crate) fn findings(findings: &[Finding], now_ms: i64) -> Html {
     html! {
         @for finding in findings.iter().take(10) {
             article.finding {
@@ -103,7 +103,7 @@ pub(crate) struct Dialog<'a> {
 }
 
 impl Dialog<'_> {
-    pub(crate) fn with(&self, fields: Markup) -> Markup {
+    pub(crate) fn with(&self, fields: Html) -> Html {
         let is_destructive = self.confirms.is_some();
         html! {
             button.risky[is_destructive] type="button" data-open { (self.button) }
@@ -125,7 +125,7 @@ impl Dialog<'_> {
     }
 }
 
-pub(crate) fn confirmation(name: &str) -> Markup {
+pub(crate) fn confirmation(name: &str) -> Html {
     html! { label { span { "Type " code { (name) } " to confirm" } input name="confirm" autocomplete="off" required; } }
 }
 

@@ -12,7 +12,7 @@ use varve_config::DurationMs;
 /// # Errors
 /// The layout has an unknown conversion, or the year has more than four digits.
 pub fn format(layout: &str, milliseconds: i64) -> Result<String, jiff::Error> {
-    let time = Timestamp::from_millisecond(milliseconds)?.to_zoned(TimeZone::UTC);
+    let time = Timestamp::from_millisecond(milliseconds)?.to_zoned_datetime(TimeZone::UTC);
     // `%%` is a literal `%`, so the `L` in `%%L` does not belong to a conversion.
     let parts = layout.split("%%").map(|part| part.replace("%L", "%3f").replace("%f", "%6f"));
     strtime::format(parts.collect::<Vec<_>>().join("%%"), &time)
@@ -42,7 +42,8 @@ pub fn parse(text: &str, now_ms: i64) -> Option<i64> {
         return if text.len() <= 10 { number.checked_mul(1_000) } else { Some(number) };
     }
     let with_offset = text.parse::<Timestamp>().ok();
-    let in_utc = || Some(text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
+    let in_utc =
+        || Some(text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp());
     with_offset.or_else(in_utc).map(Timestamp::as_millisecond)
 }
 

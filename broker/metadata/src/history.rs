@@ -58,13 +58,11 @@ impl History {
     }
 
     /// All operations, oldest first.
-    #[must_use]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<AdminOperation>> {
         self.operations.values()
     }
 
     /// The operations that can be undone, oldest first.
-    #[must_use]
     pub fn kept(&self) -> impl DoubleEndedIterator<Item = &Arc<AdminOperation>> {
         self.iter().filter(|operation| operation.is_kept())
     }

@@ -162,10 +162,7 @@ impl NewSegment {
                 let producer_id = header.producer_id;
                 let producer_epoch = header.producer_epoch;
                 let transaction = OpenTransaction { producer_id, producer_epoch, is_commit: true };
-                open.insert(
-                    producer_id,
-                    Some(transaction).filter(|_| !header.attributes.is_control()),
-                );
+                open.insert(producer_id, (!header.attributes.is_control()).then_some(transaction));
             }
             let block = blocks.last_mut().expect("one was just added");
             block.end = header.next_offset();

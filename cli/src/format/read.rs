@@ -348,11 +348,8 @@ impl<R: BufRead> RecordReader<R> {
 
 fn decode_hex(bytes: &[u8]) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
-    let pairs = bytes.chunks_exact(2);
-    if !pairs.remainder().is_empty() {
-        return None;
-    }
-    pairs.map(|pair| u8::try_from(digit(pair[0])? << 4 | digit(pair[1])?).ok()).collect()
+    let (pairs, []) = bytes.as_chunks::<2>() else { return None };
+    pairs.iter().map(|pair| u8::try_from(digit(pair[0])? << 4 | digit(pair[1])?).ok()).collect()
 }
 
 /// Rejects formats that can be printed but not read.

@@ -165,7 +165,7 @@ impl Lag {
     /// The offsets of a partition without a commit that are no lag.
     fn uncounted(&self) -> Option<i64> {
         let all = self.log_end?.saturating_sub(self.log_start?);
-        Some(all.saturating_sub(self.records()?).max(0)).filter(|_| self.committed.is_none())
+        self.committed.is_none().then_some(all.saturating_sub(self.records()?).max(0))
     }
 }
 
@@ -188,7 +188,7 @@ impl Lags {
                     at,
                     Lag {
                         committed: offset.start,
-                        unread: offset.lag.or(Some(0).filter(|_| offset.start.is_none())),
+                        unread: offset.lag.or(offset.start.is_none().then_some(0)),
                         ..Lag::default()
                     },
                 );

@@ -346,7 +346,7 @@ impl<'a> GroupMember<'a> {
         let member = MemberIdentity {
             member_id,
             group_instance_id: self.shared.config.group_instance_id.clone(),
-            reason: Some(reason.to_owned()).filter(|_| version >= 5),
+            reason: (version >= 5).then(|| reason.to_owned()),
             ..Default::default()
         };
         LeaveGroupRequest { group_id, members: vec![member], ..Default::default() }

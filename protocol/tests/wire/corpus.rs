@@ -43,5 +43,10 @@ fn pair(line: &str) -> Pair {
 
 fn unhex(text: &str) -> Bytes {
     let digit = |byte: u8| char::from(byte).to_digit(16).unwrap() as u8;
-    text.as_bytes().chunks_exact(2).map(|two| digit(two[0]) << 4 | digit(two[1])).collect()
+    text.as_bytes()
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .map(|two| digit(two[0]) << 4 | digit(two[1]))
+        .collect()
 }

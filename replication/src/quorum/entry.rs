@@ -181,7 +181,7 @@ impl HardState {
         bytes.advance(1);
         let term = bytes.get_u64();
         let has_vote = bytes.get_u8() == 1;
-        let vote = Some(BrokerId(bytes.get_i32())).filter(|_| has_vote);
+        let vote = has_vote.then_some(BrokerId(bytes.get_i32()));
         let commit = bytes.get_u64();
         Ok(Self { term, vote, commit, doubt })
     }

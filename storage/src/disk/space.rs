@@ -152,7 +152,7 @@ impl SpaceGuard {
     pub(crate) fn subtract(&self, bytes: u64) -> bool {
         let take = |free: u64| (free != UNKNOWN).then(|| free.saturating_sub(bytes));
         let free_bytes = &self.shared.free_bytes;
-        let taken = free_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        let taken = free_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take);
         taken.is_ok() && !self.refuses(AppendOrigin::Client) && !self.has_room_for(0)
     }
 

@@ -492,9 +492,9 @@ pub fn example(test: &str, name: &str) -> Option<PathBuf> {
 /// The folder of this build in the target folder, such as `target/debug`.
 fn profile_folder() -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own path");
-    // target/debug/deps/it-0123, or target/debug/crash-rounds.
-    let mut folders = test.ancestors().skip(1);
-    let profile = folders.find(|folder| !folder.ends_with("deps"));
+    // target/debug/build/varve-cli/0123/out/it-0123, or target/debug/harness.
+    let is_test = test.parent().is_some_and(|folder| folder.ends_with("out"));
+    let profile = test.ancestors().nth(if is_test { 5 } else { 1 });
     profile.expect("a test lies in the target folder").to_owned()
 }
 

@@ -236,7 +236,7 @@ pub fn select_topic(
     let operation =
         stored.or(own).filter(|_| stored.is_none_or(|stored| backup.keeps_records(stored)))?;
     let topic_id = match operation.action.topic() {
-        Some((topic_id, former_name)) => Some(topic_id).filter(|_| former_name == name)?,
+        Some((topic_id, former_name)) => (former_name == name).then_some(topic_id)?,
         None => backup.topic_id(name)?,
     };
     let topic = backup.stored_topic(topic_id)?;

@@ -13,7 +13,7 @@ impl Gauge {
 
     /// Subtracts `count`, which must have been added before.
     pub fn subtract(&self, count: u64) {
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |value| {
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |value| {
             Some(value.saturating_sub(count))
         });
     }

@@ -89,7 +89,7 @@ fn append(audit: &Audit, path: &Path, lines: &[String], bytes_max: u64) -> io::R
         .ok()
         .filter(|metadata| metadata.is_file())
         .map_or(0, |metadata| metadata.len());
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if len >= bytes_max.max(1) {
         let older = PathBuf::from(format!("{}.1", path.display()));
         let overwritten = std::fs::metadata(&older).map_or(0, |metadata| metadata.len());

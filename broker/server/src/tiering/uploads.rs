@@ -768,7 +768,7 @@ impl Progress {
             epoch: at.leader_epoch,
             end: handle.log_end(),
         });
-        self.requested = Some(request).filter(|_| number > 0);
+        self.requested = (number > 0).then_some(request);
         let log = &at.log;
         let is_outdated = || {
             has_diverged(handle, log)

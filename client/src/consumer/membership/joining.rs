@@ -186,7 +186,7 @@ impl GroupMember<'_> {
                 .clone()
                 .filter(|_| version >= 3),
             protocol_type: joined.protocol_type.clone().filter(|_| version >= 5),
-            protocol_name: Some(name).filter(|_| version >= 5),
+            protocol_name: (version >= 5).then_some(name),
             assignments,
             ..Default::default()
         };

@@ -1,7 +1,5 @@
 //! Tests of the client crate and of brokers in a simulated cluster. Their clients use the topic `orders`.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 mod blocking;
 mod commits;
 mod consumer_groups;

@@ -4,8 +4,6 @@
 //! describes the cases and the measures. `VARVE_COSTS=TEXT` runs only the cases with that text in
 //! their names.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 mod cases;
 mod check;
 mod client;

@@ -77,5 +77,10 @@ pub(super) fn frames(bytes: &Bytes) -> Option<Vec<Bytes>> {
 
 fn unhex(text: &str) -> Bytes {
     let digit = |byte: u8| char::from(byte).to_digit(16).unwrap() as u8;
-    text.as_bytes().chunks_exact(2).map(|two| digit(two[0]) << 4 | digit(two[1])).collect()
+    text.as_bytes()
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .map(|two| digit(two[0]) << 4 | digit(two[1]))
+        .collect()
 }

@@ -302,7 +302,7 @@ fn failed(
         code => code,
     };
     // Before version 12, the name must not be null.
-    let name = Some(name).filter(|_| topic_id == TopicId::ZERO || version < TOPIC_ID_VERSION_MIN);
+    let name = (topic_id == TopicId::ZERO || version < TOPIC_ID_VERSION_MIN).then_some(name);
     MetadataResponseTopic {
         error_code: code.code(),
         name,

@@ -236,7 +236,7 @@ struct Worker {
 
 impl Worker {
     async fn run(mut self) {
-        for session in 0_u64.. {
+        for session in 0..u64::MAX {
             self.link.pause(200).await;
             let (mut epoch, mut held) = (0, Vec::new());
             while let Some(acquired) =

@@ -121,7 +121,7 @@ impl Table {
         let producer = link.run.producer(None).await;
         while !link.run.is_healed() {
             link.pause(120).await;
-            let kind = Some(b'p').filter(|_| !link.random.one_in(3));
+            let kind = (!link.random.one_in(3)).then_some(b'p');
             let (record, row) = new_row(&mut link.random, kind);
             match producer.send(record).await {
                 Ok(written) => drop(self.0.lock().written.insert(written.offset, row)),

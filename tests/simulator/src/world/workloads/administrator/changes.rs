@@ -200,7 +200,7 @@ impl World {
             self.clients.administrator.undo = Some((tp, before));
         }
         let is_cancelled = self.random.one_in(8);
-        self.move_replicas(tp, Some(replicas).filter(|_| !is_cancelled));
+        self.move_replicas(tp, (!is_cancelled).then_some(replicas));
     }
 
     fn delete_records(&mut self) {

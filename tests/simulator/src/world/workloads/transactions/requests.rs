@@ -135,7 +135,7 @@ impl World {
         let group = id_name(producer.id);
         let offsets = partition_for(&self.clients.administrator.group_partitions, &group).partition;
         let is_commit = self.is_healed || !self.random.one_in(4);
-        let is_commit = Some(is_commit).filter(|_| !is_abandoned);
+        let is_commit = (!is_abandoned).then_some(is_commit);
         let transaction = Transaction { number, begun_us: self.now_us, ..Transaction::default() };
         producer.begin(transaction, offsets.0, is_commit, &mut self.random);
         self.invariants.transactions.on_begun(number, producer.id);
