@@ -46,7 +46,7 @@ book:
 bench *filter:
     cargo bench -p varve-benches {{filter}}
 
-# --short: two tests with a cold Kafka; --nodes 3: three brokers; needs Java 17, Maven, a C compiler and the headers of OpenSSL
+# --short: two tests with a cold Kafka; --nodes 3: three brokers; needs Java 25, Maven, a C compiler and the headers of OpenSSL
 # Measures varve and a warm Apache Kafka in turn: prints a table, and writes target/compare.html with the latencies
 compare *options: release
     cargo run --release -p varve-benches --features compare -- compare {{options}}
@@ -60,11 +60,11 @@ cloud *options: release
 compare-builds old new *options:
     cargo run --release -p varve-benches -- compare-builds {{quote(old)}} {{quote(new)}} {{options}}
 
-# varve-client beside rdkafka and the Java client (--short: three rows; needs a JDK 17, Maven and a C compiler)
+# varve-client beside rdkafka and the Java client (--short: three rows; needs a JDK 25, Maven and a C compiler)
 compare-clients *options: release
     cargo run --release -p varve-benches --features compare-clients -- compare-clients {{options}}
 
-# The responses of varve and of Apache Kafka to the same requests, of transactions, groups and denied users, in every version (needs Java 17 and Maven)
+# The responses of varve and of Apache Kafka to the same requests, of transactions, groups and denied users, in every version (needs Java 25 and Maven)
 compare-answers *options:
     tests/suites/compare-answers {{options}}
 

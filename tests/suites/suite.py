@@ -29,7 +29,7 @@ import time
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 BLOCK_PORTS = 20
-PLAYWRIGHT_VERSION = "1.64.1"
+PLAYWRIGHT_VERSION = "1.66.1"
 # tests/peers/kafka gives the controller the port that is this much higher.
 KAFKA_CONTROLLER_DISTANCE = 5000
 CACHE = pathlib.Path(
@@ -67,7 +67,7 @@ def need(program, how):
     return path
 
 
-def venv(name, requirements):
+def venv(name, requirements, interpreter=sys.executable):
     """A Python environment with these packages; returns its interpreter."""
     place = CACHE / f"venv-{name}"
     python = place / "bin" / "python"
@@ -77,7 +77,7 @@ def venv(name, requirements):
         say(f"installing {', '.join(requirements)} into {place}")
         shutil.rmtree(place, ignore_errors=True)
         CACHE.mkdir(parents=True, exist_ok=True)
-        run([sys.executable, "-m", "venv", place])
+        run([interpreter, "-m", "venv", place])
         run([python, "-m", "pip", "install", "-q", *requirements])
         stamp.write_text(wanted)
     return python
@@ -85,7 +85,7 @@ def venv(name, requirements):
 
 def browser_script(script, settings, environment=os.environ):
     """Runs a script with Playwright and Chromium, and returns the results that it prints."""
-    node, chromium = need("node", "it comes with Node.js 18 or later"), need("chromium", "a package of Debian")
+    node, chromium = need("node", "it comes with Node.js 26 or later"), need("chromium", "a package of Debian")
     place = CACHE / f"playwright-{PLAYWRIGHT_VERSION}"
     if not (place / "node_modules" / "playwright-core").exists():
         say(f"installing playwright-core {PLAYWRIGHT_VERSION}")

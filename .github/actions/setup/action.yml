@@ -10,7 +10,17 @@ runs:
     - uses: actions/setup-java@v4
       with:
         distribution: temurin
-        java-version: "17"
+        java-version: "25"
+    - uses: actions/setup-python@v5
+      with:
+        python-version-file: .python-version
+    - uses: actions/setup-go@v5
+      with:
+        go-version-file: tests/peers/franz-go/go.mod
+        cache: false
+    - uses: actions/setup-node@v4
+      with:
+        node-version: "26"
     - uses: taiki-e/install-action@v2
       with:
         tool: cargo-deny

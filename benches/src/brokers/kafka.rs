@@ -254,7 +254,7 @@ impl Jars {
             .output()?;
         match output.status.success() {
             true => Ok(Jars { folder: String::from_utf8(output.stdout)?.trim_end().into() }),
-            false => Err("failed to fetch Apache Kafka; it needs Java 17 and Maven".into()),
+            false => Err("failed to fetch Apache Kafka; it needs Java 25 and Maven".into()),
         }
     }
 

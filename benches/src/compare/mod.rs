@@ -4,7 +4,7 @@
 //!
 //! Absolute times on a small shared machine are not reliable, so the table also has spreads and ratios. The
 //! processor time and the memory of the brokers are read from /proc. Apache Kafka consists of Maven
-//! artefacts and needs Java 17 and Maven.
+//! artefacts and needs Java 25 and Maven.
 #![expect(
     clippy::disallowed_methods,
     reason = "a load generator reads the clock, starts threads and stops at the first surprise"

@@ -63,7 +63,7 @@ impl Launcher {
             .status()
             .map_err(|error| format!("failed to run javac, which comes with a JDK: {error}"))?;
         if !status.success() {
-            return Err("failed to compile JavaClient.java; it needs a JDK 17 or later".into());
+            return Err("failed to compile JavaClient.java; it needs a JDK 25 or later".into());
         }
         let class_path = format!("{}:{}", folder.display(), jars.class_path());
         Ok(Launcher { jars, class_path })
