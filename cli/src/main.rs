@@ -25,6 +25,7 @@ mod history;
 mod lag_time;
 mod log_output;
 mod machine;
+mod mirror;
 mod moves;
 mod name_filter;
 mod offsets;
@@ -110,6 +111,9 @@ enum Command {
     /// Show and manage the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Follow the topics of another cluster, with the same offsets
+    #[command(subcommand)]
+    Mirror(mirror::MirrorCommand),
     /// List who has deleted or changed what, and how long that can be undone
     History(history::HistoryArgs),
     /// Take back a deletion, a trim, or a change of offsets, settings, ACLs or quotas
@@ -170,6 +174,7 @@ fn main() -> ExitCode {
         Command::Group(command) => block_on(group::run(&cli.connection, &command)),
         Command::Txn(command) => block_on(txn::run(&cli.connection, &command)),
         Command::Cluster(command) => block_on(cluster::run(&cli.connection, &command)),
+        Command::Mirror(command) => block_on(mirror::run(&cli.connection, &command)),
         Command::Security(command) => block_on(security::run(&cli.connection, &command)),
         Command::Profile(command) => profile_command::run(&cli.connection, &command),
         Command::Config(command) => config::run(&command),

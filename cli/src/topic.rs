@@ -489,7 +489,7 @@ async fn trim_prefix(
 fn explain_refused_trim(error: &AdminError) -> String {
     let reason = match error.code() {
         Some(ErrorCode::PolicyViolation) => {
-            "a trim needs delete in cleanup.policy, and deletion.protection=false"
+            "a trim needs delete in cleanup.policy, and deletion.protection=false; a mirror is trimmed only by its source"
         }
         Some(ErrorCode::InvalidTopicException) => {
             "an internal topic cannot be trimmed, and a corrupt partition is emptied only if all its replicas run and none can repair it"

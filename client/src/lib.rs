@@ -134,6 +134,7 @@ mod metrics;
 mod murmur2;
 mod net;
 mod producer;
+mod raw;
 mod record;
 mod spawn;
 mod stats;
@@ -169,6 +170,7 @@ pub use error::{
 pub use exactly_once::{ExactlyOnce, ExactlyOnceError};
 pub use net::{Dial, Dialing, Stream, Token};
 pub use producer::{Delivery, Producer, ProducerBuilder, Reservation, Transaction};
+pub use raw::BrokerConnection;
 pub use record::{
     ConsumerRecord, PartitionBounds, ProducerRecord, RecordMetadata, Topic, TopicPartition,
 };
@@ -188,6 +190,7 @@ pub use varve_protocol::messages::describe_tiering::{
     DescribeTieringResponse as TieringDescription, LocalReplica,
 };
 pub use varve_protocol::messages::manage_backups as backups;
+pub use varve_protocol::messages::{describe_mirrors, manage_mirrors};
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};
 pub use varve_protocol::vocabulary::{Acks, TopicId};
-pub use varve_protocol::{ErrorCode, acl, condition, history, quota};
+pub use varve_protocol::{ErrorCode, acl, condition, history, mirror, quota};

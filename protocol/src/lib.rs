@@ -11,6 +11,7 @@ pub mod consumer_protocol;
 pub mod error_code;
 pub mod history;
 pub mod messages;
+pub mod mirror;
 pub mod properties;
 pub mod quota;
 pub mod records;

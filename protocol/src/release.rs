@@ -15,8 +15,10 @@ impl ClusterVersion {
     /// The version of release 0.1.0. Every release supports all versions from this one on. Lower
     /// numbers belong to builds that were never released.
     pub const FIRST: Self = Self(9);
+    /// Adds mirror topics.
+    pub const MIRRORS: Self = Self(10);
     /// The highest version that this build supports.
-    pub const NEWEST: Self = Self(9);
+    pub const NEWEST: Self = Self::MIRRORS;
     /// Its name among Kafka's features.
     pub const FEATURE: &str = "cluster.version";
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::mirror::MirrorState;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 
 use crate::evidence::{LogEnd, Recovery};
@@ -31,6 +32,8 @@ pub struct Assignment {
     pub remote: RemoteLog,
     /// Clients cannot read below this offset. The log keeps those records, so that they can return.
     pub hidden_end: Offset,
+    /// If it is set, the leader appends only the batches of another cluster.
+    pub mirror: Option<MirrorState>,
     /// The replicas on sick brokers. They join the ISR only while it is too small without them.
     pub ejected: Vec<BrokerId>,
     /// Whether the controller waits for the leader to hand over.
@@ -71,6 +74,7 @@ impl Default for Assignment {
             recovery: None,
             remote: RemoteLog::default(),
             hidden_end: Offset(0),
+            mirror: None,
             ejected: Vec::new(),
             is_handover_due: false,
             rule: AckRule::default(),

@@ -42,6 +42,7 @@ pub use progress::Progress;
 pub use replica::{
     Action, Admission, AppendRejection, AppendRequest, BucketRequest, Context, CopiedBatches,
     Copies, CopyRequest, Decision, Deletion, DeletionError, Fetched, Loaded, LogChange, LogError,
-    LogFacts, ProgressReport, Proposal, ProposalKind, Removal, RemovalCause, Replica, ReplicaLog,
-    ReplicaRole, ReplicaSettings, ReplicateError, RoleView, choose_removal, lacks_producers,
+    LogFacts, Mirrored, ProgressReport, Proposal, ProposalKind, Removal, RemovalCause, Replica,
+    ReplicaLog, ReplicaRole, ReplicaSettings, ReplicateError, RoleView, choose_removal,
+    lacks_producers,
 };

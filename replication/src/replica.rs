@@ -45,7 +45,7 @@ pub use self::action::{
 };
 pub use self::input::{
     Admission, AppendRequest, Context, Copies, Decision, Deletion, DeletionError, Fetched, Loaded,
-    Removal, RemovalCause, ReplicaRole, ReplicaSettings, ReplicateError, RoleView,
+    Mirrored, Removal, RemovalCause, ReplicaRole, ReplicaSettings, ReplicateError, RoleView,
 };
 pub use self::log::{CopiedBatches, LogChange, LogError, LogFacts, ReplicaLog};
 pub use self::repair::CopyRequest;
@@ -255,6 +255,9 @@ impl Replica {
         {
             return Err(AppendRejection::NotLeader);
         }
+        if self.assignment.mirror.is_some() {
+            return Err(AppendRejection::Mirror);
+        }
         let waits_for_commit = match request.acks {
             Acks::All => true,
             Acks::Leader => leader.is_handing_over(),
@@ -283,6 +286,27 @@ impl Replica {
         if leader.positions().high_watermark != self.sent.high_watermark {
             self.publish_commit(&cx.log.facts(), cx);
         }
+    }
+
+    /// Appends the batches of a source to the leader of its mirror.
+    ///
+    /// # Errors
+    /// [`ReplicateError::RoleChanged`] after an election or a halt. On a full disk, the log may have
+    /// some of the batches.
+    pub fn on_mirrored(
+        &mut self,
+        mirrored: &Mirrored,
+        cx: &mut Context<'_>,
+    ) -> Result<(), ReplicateError> {
+        let is_following = self.assignment.mirror.is_some_and(|mirror| mirror.halt.is_none());
+        let leader = self
+            .leader_of(mirrored.epoch)
+            .filter(|leader| is_following && leader.positions().log_end == mirrored.offset)
+            .ok_or(ReplicateError::RoleChanged)?;
+        let result = cx.log.apply(LogChange::Append(&mirrored.batches));
+        leader.on_appended(cx.log.facts().end, cx.now);
+        self.settle(cx);
+        Ok(result?)
     }
 
     /// A follower has reported its progress. It counts only for the leader of that epoch.
@@ -477,8 +501,9 @@ impl Replica {
     /// The role to publish.
     #[must_use]
     pub fn view(&self) -> RoleView {
-        let Assignment { leader, leader_epoch, partition_epoch, remote, hidden_end, .. } =
-            self.assignment;
+        let Assignment {
+            leader, leader_epoch, partition_epoch, remote, hidden_end, mirror, ..
+        } = self.assignment;
         let isr = match self.leader().map(LeaderReplica::isr) {
             Some(isr) => {
                 self.assignment.brokers().filter(|id| isr.members().contains(id)).collect()
@@ -500,6 +525,7 @@ impl Replica {
             may_be_replaced: self.sent.may_be_replaced,
             pointer: remote,
             hidden_end,
+            mirror,
         }
     }
 
@@ -945,7 +971,9 @@ impl Replica {
             let starts_alone =
                 self.leader().is_none() && before.replicas.len() <= 1 && !self.is_replicated();
             self.role = Role::Loading { positions, uploaded_end };
-            if starts_alone && !lacks_uploaded(cx.log, &self.assignment.remote) {
+            // A mirror copies lost records again.
+            let is_original = self.assignment.mirror.is_none();
+            if starts_alone && is_original && !lacks_uploaded(cx.log, &self.assignment.remote) {
                 // No other replica has what the start has cut. On a full disk, the log continues at the cut.
                 let _ = cx.log.apply(LogChange::SkipLostOffsets(leader_epoch));
                 self.reload_positions(cx);
@@ -982,8 +1010,9 @@ impl Replica {
                 return;
             }
         }
-        // No client could read new records at hidden offsets.
-        let start = (*uploaded_end).max(self.assignment.hidden_end);
+        // No client could read new records at hidden offsets, and a source has none below its start.
+        let mirror_start = self.assignment.mirror.map_or(Offset(0), |mirror| mirror.start);
+        let start = (*uploaded_end).max(self.assignment.hidden_end).max(mirror_start);
         // After an error, the next tick tries again.
         if (is_behind || positions.log_end < start) && self.replace_log(start, cx).is_err() {
             return;

@@ -64,6 +64,7 @@ const CONNECTIONS: Size = Size::Transient(208, 400);
 const LOGINS: Size = Size::Transient(128, 416);
 const UNREAD_HTTP: Size = Size::Transient(16, 128);
 const TIERING: Size = Size::Transient(64, 128);
+const MIRROR: Size = Size::Transient(32, 32);
 const DECODED: Size = Size::Transient(32, 32);
 const HISTORY: Size = Size::Transient(16, 16);
 const LAG: Size = Size::Transient(20, 48);
@@ -207,6 +208,12 @@ impl MemoryConfig {
     #[must_use]
     pub fn tiering_bytes_max(&self) -> ByteSize {
         TIERING.within(self.bytes_max)
+    }
+
+    /// The memory for the fetches from one source of mirrors. Its verification gets as much again.
+    #[must_use]
+    pub fn mirror_bytes_max(&self) -> ByteSize {
+        MIRROR.within(self.bytes_max)
     }
 
     /// The memory for the traffic and the lag of the last hour.

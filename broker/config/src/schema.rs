@@ -135,6 +135,8 @@ settings! {
         http: HttpConfig;
         /// The schema registry with which the console decodes records.
         schema_registry: SchemaRegistryConfig;
+        /// Topics that follow other clusters.
+        mirror: MirrorConfig;
         /// Authentication and authorization.
         security: SecurityConfig;
         /// Memory limits.
@@ -302,6 +304,13 @@ settings! {
         password_file: Option<PathBuf> = None;
         /// PEM file with the CAs of the registry. If unset, those of the system.
         ca: Option<PathBuf> = None;
+    }
+
+    /// Mirror topics follow other clusters, their sources.
+    MirrorConfig {
+        /// The folder with a file NAME.properties for each source. It has the client properties with which this
+        /// broker connects. Changes of these files need no restart.
+        sources_dir: PathBuf = PathBuf::from("/etc/varve/sources");
     }
 
     /// An OpenID provider, whose tokens clients use to log in.

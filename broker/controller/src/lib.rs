@@ -34,15 +34,15 @@ mod voters;
 
 pub use change::{Change, ChangeError, FailedLogs, check_item_count};
 pub use changes::{
-    AllocateProducerIds, AlterConfigs, AlterCredentials, AlterHistory, AlterPartitions,
-    AlterQuotas, AlterRole, BeginBackup, BeginCut, CommitRemoteLogs, CompleteCut, CompleteErasures,
-    ConfirmBucketErasures, CreateAcls, CreatePartitions, CreateTopics, CreatedTopic,
-    CredentialChange, DeleteAcls, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing,
-    FinalizeUpgrade, HandOver, LivenessChange, NAME_BYTES_MAX, Purge, PurgeError, Purged,
-    QuotaChanges, Reassign, RegisterBroker, RegisterMember, ReleasePartitions, RemoveBroker,
-    ReportLogs, RequestUploads, Restore, RestoreError, RestoreTopic, SecurityError, SetBucketOwner,
-    SetLostOffsets, SetStopPermit, StartMoves, UndoError, UndoOperation, Withdraw, check_restore,
-    is_user_name, pending_purge, select_topic,
+    AllocateProducerIds, AlterConfigs, AlterCredentials, AlterHistory, AlterMirrors,
+    AlterPartitions, AlterQuotas, AlterRole, BeginBackup, BeginCut, CommitRemoteLogs, CompleteCut,
+    CompleteErasures, ConfirmBucketErasures, CreateAcls, CreatePartitions, CreateTopics,
+    CreatedTopic, CredentialChange, DeleteAcls, DeleteTopics, ElectLeaders, EnsureClusterId,
+    Fencing, FinalizeUpgrade, HandOver, LivenessChange, MirrorError, NAME_BYTES_MAX, Purge,
+    PurgeError, Purged, QuotaChanges, Reassign, RegisterBroker, RegisterMember, ReleasePartitions,
+    RemoveBroker, ReportLogs, RequestUploads, Restore, RestoreError, RestoreTopic, SecurityError,
+    SetBucketOwner, SetLostOffsets, SetStopPermit, StartMoves, UndoError, UndoOperation, Withdraw,
+    check_mirror_start, check_restore, is_user_name, pending_purge, select_topic,
 };
 pub use diagnosis::disk_fault;
 pub use ejections::{Ejections, QUIET_MS_MAX};

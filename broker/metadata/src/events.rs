@@ -9,6 +9,7 @@ use varve_protocol::history::{
     QuotaChange, SettingChange, SettingsTarget,
 };
 use varve_protocol::messages::describe_events::{Subject, Transition};
+use varve_protocol::mirror::MirrorState;
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 
 use crate::image::MetadataImage;
@@ -267,6 +268,24 @@ impl EntryEvents {
                     partition_change(old, change)
                 });
             }
+            MetadataRecord::MirrorSource(mirror) => {
+                let subject = Subject::Topic { name: name(mirror.topic_id)? };
+                self.push(EventKind::Topic, transition, subject, || {
+                    match (&mirror.source.name, mirror.source.bytes_per_second_max) {
+                        (source, 0) => format!("mirrors source {source}"),
+                        (source, rate) => {
+                            format!("mirrors source {source} at up to {rate} bytes/s")
+                        }
+                    }
+                });
+            }
+            MetadataRecord::MirrorState(mirror) => {
+                let old = image.topic_by_id(mirror.topic_id)?.partition(mirror.partition)?.mirror?;
+                let change = mirror_change(&old, &mirror.state)?;
+                let subject =
+                    Subject::Partition { topic: name(mirror.topic_id)?, index: mirror.partition.0 };
+                self.push(EventKind::Topic, transition, subject, || change);
+            }
             MetadataRecord::Config(config) => {
                 let subject = match config.target {
                     ConfigTarget::Topic(id) => Subject::Topic { name: name(id)? },
@@ -441,6 +460,16 @@ fn transition(record: &MetadataRecord, image: &MetadataImage) -> Option<Transiti
 
 /// Does not name ACLs, users or roles, because events need another right than these do. The audit
 /// log has the names.
+/// `None` for the routine changes of a mirror.
+fn mirror_change(old: &MirrorState, new: &MirrorState) -> Option<String> {
+    match (old.halt, new.halt) {
+        (None, Some(reason)) => Some(format!("mirror halted: {reason}")),
+        (Some(_), None) => Some("mirror resumed".to_owned()),
+        _ => (new.start > old.start)
+            .then(|| format!("mirror missed offsets {} to {}", new.missed_start, new.start.0 - 1)),
+    }
+}
+
 fn security_change(record: &MetadataRecord) -> String {
     match record {
         MetadataRecord::Acl(change) if change.is_present => "ACL created".to_owned(),

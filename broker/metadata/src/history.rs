@@ -259,13 +259,16 @@ impl TopicImage {
     }
 
     /// The settings that its logs and its objects follow: its own, with the longest retention that an
-    /// undo can bring back.
+    /// undo can bring back. A mirror deletes only what its source has deleted.
     #[must_use]
     pub fn log_configs(&self, layers: &ConfigLayers<'_>) -> Cow<'_, ConfigMap> {
-        if self.former_retentions.is_empty() {
+        if self.former_retentions.is_empty() && self.source.is_none() {
             return Cow::Borrowed(&self.configs);
         }
-        let current = layers.topic_values(&self.configs).retention_limits();
+        let current = match self.source {
+            Some(_) => RetentionLimits { ms: -1, bytes: -1 },
+            None => layers.topic_values(&self.configs).retention_limits(),
+        };
         let formers = self.former_retentions.iter();
         let longest = formers.fold(current, |longest, former| longest.union(former.limits));
         let mut configs = self.configs.clone();

@@ -421,6 +421,7 @@ impl MetadataImage {
             configs: ConfigMap::new(),
             deleted_by: None,
             former_retentions: Vec::new(),
+            source: None,
         };
         self.ids_by_folded_name.insert(fold_name(&name), id);
         self.ids_by_name.insert(name, id);
@@ -536,6 +537,7 @@ impl MetadataImage {
             },
             remote: partition.remote,
             hidden_end: partition.hidden_end(),
+            mirror: partition.mirror,
         }
     }
 }

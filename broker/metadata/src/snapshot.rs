@@ -10,9 +10,9 @@ use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
     AclRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord,
     ConfigTarget, FormerRetentionRecord, HideTopicRecord, HistoryRecord, LostDirectoriesRecord,
-    MetadataRecord, PartitionRecord, ProducerIdBlockRecord, QuotaRecord, RemoteLogRecord,
-    RoleMemberRecord, SecretRecord, SessionTimeoutRecord, TopicRecord, TopicsCreatedRecord,
-    TrimRecord,
+    MetadataRecord, MirrorSourceRecord, MirrorStateRecord, PartitionRecord, ProducerIdBlockRecord,
+    QuotaRecord, RemoteLogRecord, RoleMemberRecord, SecretRecord, SessionTimeoutRecord,
+    TopicRecord, TopicsCreatedRecord, TrimRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::history::FormerRetention;
@@ -147,10 +147,20 @@ fn push_security_records(security: &SecurityImage, records: &mut Vec<MetadataRec
 }
 
 fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
-    let TopicImage { id, name, is_internal, partitions, configs, deleted_by, former_retentions } =
-        topic;
+    let TopicImage {
+        id,
+        name,
+        is_internal,
+        partitions,
+        configs,
+        deleted_by,
+        former_retentions,
+        source,
+    } = topic;
     let record = TopicRecord { id: *id, name: name.to_string(), is_internal: *is_internal };
     records.push(record.into());
+    let source = source.as_deref().cloned();
+    records.extend(source.map(|source| MirrorSourceRecord { topic_id: *id, source }.into()));
     for (name, partition) in topic.topic_id_partitions().zip(partitions) {
         let PartitionImage {
             replicas,
@@ -167,6 +177,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             is_handover_due,
             remote,
             trims,
+            mirror,
         } = partition.clone();
         let record = PartitionRecord {
             topic_id: name.topic_id,
@@ -190,6 +201,9 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
         records.extend((remote != Default::default()).then(|| pointer.into()));
         let record = |trim| TrimRecord { topic_id: *id, partition: name.partition, trim }.into();
         records.extend(trims.into_iter().map(record));
+        let record =
+            |state| MirrorStateRecord { topic_id: *id, partition: name.partition, state }.into();
+        records.extend(mirror.map(record));
     }
     records.extend(config_records(ConfigTarget::Topic(*id), configs));
     for FormerRetention { operation, limits } in former_retentions.iter().copied() {

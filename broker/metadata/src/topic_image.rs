@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use varve_protocol::history::{OperationId, Trim};
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::mirror::{MirrorSource, MirrorState};
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
 };
@@ -29,6 +30,8 @@ pub struct TopicImage {
     pub deleted_by: Option<OperationId>,
     /// For each operation that has shortened its retention and can be undone, oldest first.
     pub former_retentions: Vec<FormerRetention>,
+    /// What it follows, if it is a mirror.
+    pub source: Option<Arc<MirrorSource>>,
 }
 
 impl TopicImage {
@@ -115,6 +118,8 @@ pub struct PartitionImage {
     pub remote: RemoteLog,
     /// The records that it hides for operations that can be undone. Invariant: ordered by operation.
     pub trims: Vec<Trim>,
+    /// Invariant: set exactly if the topic has a source.
+    pub mirror: Option<MirrorState>,
 }
 
 impl PartitionImage {

@@ -39,6 +39,7 @@ use crate::history::History;
 use crate::lag::LagMeter;
 use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
+use crate::mirroring::Mirrors;
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::security::Security;
@@ -72,6 +73,7 @@ pub struct Broker {
     pub(crate) fetch_sessions: SessionCache,
     pub(crate) shares: ShareLeader,
     pub(crate) remote: Arc<RemoteStorage>,
+    pub(crate) mirrors: Mirrors,
     pub(crate) connections: Connections,
     pub(crate) metadata_responses: ResponseCache,
     pub(crate) marker_writer: MarkerWriter,

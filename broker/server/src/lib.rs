@@ -34,6 +34,7 @@ mod lease;
 pub mod lifecycle;
 mod membership;
 pub mod metadata_log;
+mod mirroring;
 pub mod overview;
 mod pattern;
 mod ports;

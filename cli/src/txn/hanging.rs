@@ -37,7 +37,12 @@ pub(super) async fn find(
     let admin = connection.admin().await?;
     let mut table =
         Table::new(["TOPIC", "PARTITION", "START-OFFSET", "PRODUCER-ID", "EPOCH", "LAST-RECORD"]);
+    // The coordinators of a mirror are in its source. Kafka and older releases reject the request.
+    let mirrors = admin.describe_mirrors().await.unwrap_or_default();
     for at in partitions(&admin, &arguments.topics).await? {
+        if mirrors.iter().any(|mirror| mirror.name == *at.topic) {
+            continue;
+        }
         for producer in admin.describe_producers(&at).await? {
             let Some(start_offset) = producer.transaction_start else { continue };
             let is_old = producer.last_timestamp_ms < before_ms;

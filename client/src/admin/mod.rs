@@ -14,6 +14,7 @@ mod delete_topics;
 mod events;
 mod group_offsets;
 mod groups;
+mod mirrors;
 mod monitoring;
 mod new_topic;
 mod offsets;

@@ -101,6 +101,8 @@ macro_rules! with_apis {
         DeleteUnused = 31009, 0..=0, delete_unused::{DeleteUnusedRequest, DeleteUnusedResponse};
         UndoOperation = 31020, 0..=0, undo_operation::{UndoOperationRequest, UndoOperationResponse};
         Purge = 31021, 0..=0, purge::{PurgeRequest, PurgeResponse};
+        ManageMirrors = 31022, 0..=0, manage_mirrors::{ManageMirrorsRequest, ManageMirrorsResponse};
+        DescribeMirrors = 31023, 0..=0, describe_mirrors::{DescribeMirrorsRequest, DescribeMirrorsResponse};
     }
     brokers {
         AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
@@ -125,6 +127,7 @@ macro_rules! with_apis {
         StepDown = 30013, 0..=0, step_down::{StepDownRequest, StepDownResponse};
         AlterHistory = 30020, 0..=0, alter_history::{AlterHistoryRequest, AlterHistoryResponse};
         RestoreOffsets = 30025, 0..=0, restore_offsets::{RestoreOffsetsRequest, RestoreOffsetsResponse};
+        AlterMirrors = 30026, 0..=0, alter_mirrors::{AlterMirrorsRequest, AlterMirrorsResponse};
     }
     }};
 }

@@ -77,7 +77,7 @@ impl Record {
 
 /// A record whose headers stay encoded. A decoded header can need 32 times its size, and a client
 /// chooses the number of headers.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawRecord {
     record: Record,
     /// Invariant: a sequence of valid headers, and nothing else.
@@ -98,6 +98,12 @@ impl RawRecord {
     /// All other parts of the record.
     pub const fn without_headers(&self) -> &Record {
         &self.record
+    }
+
+    /// The same record at another place in a batch.
+    #[must_use]
+    pub fn with_deltas(self, offset_delta: i32, timestamp_delta: i64) -> Self {
+        Self { record: Record { offset_delta, timestamp_delta, ..self.record }, ..self }
     }
 
     /// The number of headers.

@@ -144,6 +144,18 @@ macro_rules! oracle {
     (clients, DescribeTieringResponse) => {
         no_oracle
     };
+    (clients, ManageMirrorsRequest) => {
+        no_oracle
+    };
+    (clients, ManageMirrorsResponse) => {
+        no_oracle
+    };
+    (clients, DescribeMirrorsRequest) => {
+        no_oracle
+    };
+    (clients, DescribeMirrorsResponse) => {
+        no_oracle
+    };
     (clients, DeleteUnusedRequest) => {
         no_oracle
     };

@@ -49,6 +49,8 @@ pub enum AppendRejection {
     /// The log could take the retry of an uploaded or unreadable batch for a new one. The batch is
     /// not written.
     LoadingProducers,
+    /// Only the source of a mirror adds to its log. The batch is not written.
+    Mirror,
 }
 
 /// The positions of a follower whose log the leader of `leader_epoch` has confirmed.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use thiserror::Error;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::mirror::MirrorState;
 use varve_protocol::vocabulary::{
     Acks, BrokerId, Disposal, LeaderEpoch, MonotonicMs, Offset, Tiering,
 };
@@ -70,6 +71,14 @@ pub struct Fetched {
     pub producers: Bytes,
 }
 
+/// Batches of another cluster that continue the log of a mirror at `offset`. They have the leader's `epoch`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mirrored {
+    pub epoch: LeaderEpoch,
+    pub offset: Offset,
+    pub batches: Bytes,
+}
+
 /// Another replica's response to a [`CopyRequest`](super::CopyRequest).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copies {
@@ -107,6 +116,10 @@ pub enum ReplicateError {
     LeaderLacksRecords(Offset),
     #[error("this replica has a better log than the leader, and waits for another election")]
     ElectionPending,
+    #[error(
+        "the producers of the source need too much memory; end its open transactions, or raise memory.producer_bytes_max"
+    )]
+    ProducerMemoryFull,
     #[error(transparent)]
     Log(#[from] LogError),
 }
@@ -172,6 +185,8 @@ pub struct RoleView {
     pub pointer: RemoteLog,
     /// See [`Assignment::hidden_end`](crate::Assignment::hidden_end).
     pub hidden_end: Offset,
+    /// See [`Assignment::mirror`](crate::Assignment::mirror).
+    pub mirror: Option<MirrorState>,
 }
 
 /// Why a replica leaves this broker.

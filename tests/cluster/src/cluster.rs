@@ -1,5 +1,6 @@
 //! The handle that a test holds.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use varve_client::{Client, ClientBuilder, ConnectError};
 use varve_config::{BrokerConfig, ByteSize, DurationMs, Voter};
+use varve_mirror::SourceSettings;
 use varve_protocol::vocabulary::BrokerId;
 use varve_server::lifecycle::Setup;
 use varve_storage::{ShardOptions, SimDisk};
@@ -51,6 +53,7 @@ struct Inner {
     /// The failure domain of each broker.
     racks: Vec<String>,
     configure: Configure,
+    sources: BTreeMap<String, SourceSettings>,
     /// Taps lock this under the lock of the simulation, so its holder must not take that one.
     acknowledgements: Arc<Mutex<Acknowledgements>>,
     /// Guards the state; held briefly.
@@ -96,6 +99,7 @@ impl TestCluster {
             checks_invariants: true,
             configure: |_, _| (),
             bucket: None,
+            sources: BTreeMap::new(),
         }
         .brokers(3)
     }
@@ -306,7 +310,8 @@ impl Inner {
             ..ShardOptions::default()
         };
 
-        let mut setup = Setup { storage, reserve_bytes: 0, ..Setup::default() };
+        let sources = Some(self.sources.clone());
+        let mut setup = Setup { storage, reserve_bytes: 0, sources, ..Setup::default() };
         (self.configure)(&mut config, &mut setup);
         let machine = &mut self.state.lock().machines[index];
         machine.config = config;
@@ -403,6 +408,7 @@ pub struct TestClusterBuilder {
     checks_invariants: bool,
     configure: Configure,
     bucket: Option<SimBucket>,
+    sources: BTreeMap<String, SourceSettings>,
 }
 
 impl TestClusterBuilder {
@@ -456,6 +462,12 @@ impl TestClusterBuilder {
         self
     }
 
+    /// Adds a source for mirror topics. The brokers connect to it as this client does.
+    pub fn source(mut self, name: &str, client: ClientBuilder) -> Self {
+        self.sources.insert(name.to_owned(), SourceSettings(client));
+        self
+    }
+
     /// Changes the settings of each broker before it starts.
     #[doc(hidden)]
     pub fn configure(mut self, configure: Configure) -> Self {
@@ -468,7 +480,7 @@ impl TestClusterBuilder {
     /// # Panics
     /// Outside of a tokio runtime, and if the brokers do not come up.
     pub async fn start(self) -> TestCluster {
-        let Self { seed, racks, timing, checks_invariants, configure, bucket } = self;
+        let Self { seed, racks, timing, checks_invariants, configure, bucket, sources } = self;
         let mut random = Random::new(seed);
         let simulation = Simulation::new(racks.len(), timing, random.draw());
         let disks: Vec<_> = racks.iter().map(|_| SimDisk::new(random.draw())).collect();
@@ -487,7 +499,7 @@ impl TestClusterBuilder {
             expected_exits: Vec::new(),
         });
         let acknowledgements = handle.watch_acknowledgements();
-        let inner = Arc::new(Inner { handle, racks, configure, acknowledgements, state });
+        let inner = Arc::new(Inner { handle, racks, configure, sources, acknowledgements, state });
         spawn(tokio::task::unconstrained(Inner::drive(Arc::downgrade(&inner))));
         let cluster = TestCluster { inner };
         cluster.machines().for_each(|index| cluster.inner.start(index));

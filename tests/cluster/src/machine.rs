@@ -99,6 +99,7 @@ impl Machine {
         let probe = Arc::<Probe>::default();
         let setup = Setup {
             bucket: Some(Arc::new(self.cluster.bucket().for_broker(self.id))),
+            sources: Some(self.setup.sources.clone().unwrap_or_default()),
             metadata_observer: Some(Arc::clone(&probe) as _),
             shard_observer: Some(Arc::clone(&probe) as _),
             ..self.setup.clone()

@@ -18,6 +18,7 @@ mod kcat;
 mod load;
 mod memory;
 mod metrics;
+mod mirrors;
 mod odd;
 mod producer_state;
 mod protection;

@@ -14,6 +14,7 @@ use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
 use varve_replication::choose_replicas;
 
+use super::mirrors::paused_mirror;
 use crate::change::{Change, ChangeError};
 use crate::placement::candidates;
 use crate::plan::{NewTopic, TopicError, partition_record, plan_create_topic};
@@ -57,6 +58,11 @@ pub enum RestoreError {
         "the backup needs cluster version {0}; upgrade all brokers, then run varve cluster upgrade finalize"
     )]
     NeedsVersion(ClusterVersion),
+    /// Its producer IDs could collide with those of this cluster.
+    #[error(
+        "the topic is a mirror, which only the restore of a whole cluster brings back; start it again from its source"
+    )]
+    Mirror,
     #[error("no broker is available for new replicas; recommission a drained broker")]
     NoBrokers,
     #[error(transparent)]
@@ -202,6 +208,7 @@ impl Restore {
             }
             .into()
         }));
+        records.extend(paused_mirror(topic));
         records
     }
 }
@@ -295,6 +302,9 @@ impl RestoreTopic {
         let Self { source, name, .. } = self;
         if source.is_internal || varve_metadata::is_internal_topic(name) {
             return Err(RestoreError::Internal);
+        }
+        if source.source.is_some() {
+            return Err(RestoreError::Mirror);
         }
         let mut erasures = image.history().erasures().filter(|erasure| !erasure.is_bucket_erased);
         if erasures.any(|erasure| {

@@ -104,6 +104,9 @@ impl Change for CreatePartitions {
         check_item_count(planning.image, self.topics.len())?;
         let mut settings = planning.settings.clone();
         let mut create = |request: &NewPartitions| {
+            if planning.image.topic(&request.name).is_some_and(|topic| topic.source.is_some()) {
+                return Err(TopicError::Mirror(request.name.clone()));
+            }
             let planned = plan_create_partitions(planning.image, &settings, request)?;
             settings.limits.new_partitions_max -= planned.len();
             if !self.validate_only {

@@ -63,6 +63,10 @@ pub enum UndoError {
     #[error("an earlier undo has restored the topic under another name")]
     RestoredAsOther,
     #[error(
+        "a mirror has the name of its source; restore it under that name, if necessary with --replace"
+    )]
+    RenamedMirror,
+    #[error(
         "the name is in use by topic {0}; restore under another name with --as, or delete that topic \
          in the same step with --replace"
     )]
@@ -100,6 +104,7 @@ impl UndoError {
             Self::NameInUse(_) => ErrorCode::TopicAlreadyExists,
             Self::Dropped(_)
             | Self::RestoredAsOther
+            | Self::RenamedMirror
             | Self::Conflict(_)
             | Self::Changed(_)
             | Self::ShorterRetention(_)
@@ -191,6 +196,11 @@ impl UndoOperation {
         former_name: &str,
     ) -> Result<(), UndoError> {
         let name = self.topic_name.as_deref().unwrap_or(former_name);
+        // Two mirrors of one partition would get each other's responses.
+        let source = planning.image.stored_topic(id).and_then(|topic| topic.source.as_ref());
+        if source.is_some_and(|source| source.topic != name) {
+            return Err(UndoError::RenamedMirror);
+        }
         if self.replaces_topic && planning.image.topic(name).is_some() {
             if !planning
                 .image

@@ -14,6 +14,7 @@ use varve_metadata::{
     TopicImage, check_topic_name,
 };
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::mirror::CLEANUP_SETTINGS;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::broker_state::plan_maintenance;
@@ -115,6 +116,10 @@ pub enum ConfigError {
          for it. To change only a default, first give the topic its own value."
     )]
     Protected { topic: String, setting: &'static str },
+    #[error("Topic {topic} is a mirror, and keeps what its source keeps. Change {setting} there.")]
+    Mirror { topic: String, setting: String },
+    #[error("A mirror cannot be tiered. It is in the backups, unless backup.enable is false.")]
+    TieredMirror,
     /// An edit is rejected.
     #[error(transparent)]
     Rejected(#[from] AlterError),
@@ -139,11 +144,37 @@ impl ConfigError {
             | Self::FixedPartitionCount(..)
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
             Self::CompactionAfterTiering => ErrorCode::InvalidConfig,
-            Self::Protected { .. } => ErrorCode::PolicyViolation,
+            Self::Protected { .. } | Self::Mirror { .. } | Self::TieredMirror => {
+                ErrorCode::PolicyViolation
+            }
             Self::Rejected(error) => error.code(),
             Self::Unavailable(code, _) => *code,
         }
     }
+}
+
+/// Only its source decides which records a mirror loses. A tiered topic could not follow it to another cleanup policy.
+fn check_mirror(
+    topic: &TopicImage,
+    changes: &[(String, Option<String>)],
+) -> Result<(), ConfigError> {
+    let changes = changes.iter().filter(|(name, value)| topic.configs.get(name) != value.as_ref());
+    for (name, value) in changes.filter(|_| topic.source.is_some()) {
+        if name == REMOTE_ENABLE && value.as_deref() == Some("true") {
+            return Err(ConfigError::TieredMirror);
+        }
+        if CLEANUP_SETTINGS
+            .iter()
+            .chain(&["retention.bytes", "retention.ms"])
+            .any(|key| key == name)
+        {
+            return Err(ConfigError::Mirror {
+                topic: topic.name.to_string(),
+                setting: name.clone(),
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Plans a change of one resource's configuration.
@@ -175,6 +206,7 @@ pub fn plan_config_change(
             if !topic.is_internal {
                 image.check_setting_room(&topic.configs, &changes)?;
             }
+            check_mirror(topic, &changes)?;
             check_policy(topic, &changes, &layers)?;
             let is_switched = changes.iter().any(|(name, _)| name == REMOTE_ENABLE);
             if is_switched && topic.is_tiered() {

@@ -39,6 +39,8 @@ pub enum TopicError {
         "Topic {0} is protected against deletion. To delete it, first set deletion.protection=false."
     )]
     Protected(String),
+    #[error("Topic {0} is a mirror, and gets its partitions from its source.")]
+    Mirror(String),
     /// A name came twice in one request.
     #[error("Duplicate topic name.")]
     DuplicateName,
@@ -198,6 +200,7 @@ impl TopicError {
                 ErrorCode::InvalidPartitions
             }
             Self::Protected(_)
+            | Self::Mirror(_)
             | Self::TooManyNewPartitions
             | Self::TooManyTopicPartitions(_)
             | Self::TooManyPartitions { .. } => ErrorCode::PolicyViolation,

@@ -1,7 +1,9 @@
 //! What a recovery reads from the data directories.
 
 use bytes::Bytes;
-use varve_metadata::topic_config::{ConfigMap, ConfigSource, StaticConfig, TOPIC_CONFIGS};
+use varve_metadata::topic_config::{
+    ConfigMap, ConfigSource, READ_ONLY, StaticConfig, TOPIC_CONFIGS,
+};
 use varve_metadata::{BrokerImage, MetadataImage, TopicImage};
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::release::ClusterVersion;
@@ -74,6 +76,10 @@ impl Label {
             let is_changed = source != ConfigSource::Default && Some(value) != key.default;
             is_changed.then(|| (key.name.to_owned(), value.to_owned()))
         });
+        // A label has no source, so a recovered mirror must not gain or lose records by itself.
+        let frozen = [(READ_ONLY, "true"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
+        let frozen = (frozen.into_iter().filter(|_| topic.source.is_some()))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
         let mut replicas = Vec::from_iter(
             topic.partitions.iter().take(1).flat_map(|partition| partition.target_replicas()),
         );
@@ -89,7 +95,7 @@ impl Label {
             name: if topic.deleted_by.is_some() { String::new() } else { topic.name.to_string() },
             partition_count: topic.partition_count(),
             replicas,
-            configs: defaults.chain(topic.configs.clone()).collect(),
+            configs: defaults.chain(topic.configs.clone()).chain(frozen).collect(),
         }
     }
 }

@@ -687,6 +687,17 @@ fn a_topic_that_is_rebuilt_from_a_label_keeps_its_pointers() {
     }
 }
 
+#[test]
+fn the_label_of_a_mirror_makes_it_read_only_and_keeps_its_records() {
+    let mut image = image_with(1, &[("t", 1)]);
+    let source =
+        varve_metadata::record::MirrorSourceRecord { topic_id: TopicId(1), ..<_>::default() };
+    apply(&mut image, &[source.into()]);
+    let broker = image.broker(BrokerId(1)).unwrap();
+    let configs = crate::plan::Label::of(&image, broker, image.topic("t").unwrap()).configs;
+    assert_eq!([&configs["read.only"], &configs["retention.ms"]], ["true", "-1"]);
+}
+
 /// Regression: the label of a replaced topic was newer than that of the restored one, and won.
 #[test]
 fn labels_rebuild_a_restored_topic_and_not_the_one_that_it_has_replaced() {

@@ -9,6 +9,7 @@ mod cluster;
 mod configs;
 mod history;
 mod kind;
+mod mirrors;
 mod partitions;
 mod security;
 mod tiering;
@@ -27,6 +28,7 @@ pub use history::{
     FormerRetentionRecord, HideTopicRecord, HistoryRecord, ReleaseRecord, RestoreTopicRecord,
     TrimRecord,
 };
+pub use mirrors::{MirrorSourceRecord, MirrorStateRecord};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
 pub use security::{AclRecord, QuotaRecord, RoleMemberRecord, SecretRecord};
 pub use tiering::RemoteLogRecord;
@@ -161,6 +163,8 @@ records! {
         Release(ReleaseRecord),
         History(HistoryRecord),
         Erasure(Erasure),
+        MirrorSource(MirrorSourceRecord),
+        MirrorState(MirrorStateRecord),
     }
 }
 

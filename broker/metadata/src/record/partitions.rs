@@ -70,6 +70,7 @@ impl RecordKind for PartitionRecord {
             is_handover_due: self.is_handover_due,
             remote: Default::default(),
             trims: Vec::new(),
+            mirror: None,
         });
         image.partition_count += 1;
         delta.partitions_created.insert(name);

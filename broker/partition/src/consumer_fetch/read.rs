@@ -190,6 +190,10 @@ fn read_one(
         aborted_transactions: bounds.is_read_committed.then(Vec::new),
         ..PartitionData::default()
     };
+    // The client may have read further in the source.
+    if requested.fetch_offset > high_watermark && handle.mirror().is_some() {
+        return data;
+    }
     match diverging_epoch(reader, requested) {
         Ok(None) => {}
         Ok(Some(diverging)) => {
@@ -261,6 +265,9 @@ fn diverging_epoch(
         return Ok(None);
     }
     let last_fetched = LeaderEpoch(requested.last_fetched_epoch);
+    if handle.mirror().is_some_and(|mirror| mirror.is_source_epoch(last_fetched)) {
+        return Ok(None);
+    }
     let found = handle.reader().end_offset_for_epoch(last_fetched);
     let (epoch, end) = found.ok_or(ErrorCode::OffsetOutOfRange)?;
     if requested.fetch_offset < handle.log_start() {

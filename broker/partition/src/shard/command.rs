@@ -9,7 +9,7 @@ use varve_protocol::vocabulary::{
 };
 use varve_replication::{
     AppendRejection, BucketRequest, Copies, CopyRequest, Decision, DeletionError, FollowerPosition,
-    Proposal, ReplicateError,
+    Mirrored, Proposal, ReplicateError,
 };
 use varve_storage::{
     AppendError, AppendOrigin, Corruption, DirectoryFailed, LogSetError, ProducerSummary,
@@ -78,6 +78,8 @@ pub enum Command<A> {
     },
     /// Gives a replica what it has requested from the bucket.
     BucketResponse { partition: TopicIdPartition, content: Box<BucketResponse>, response: A },
+    /// Appends the batches of a mirror's source. The response does not wait for their commit.
+    Mirror { partition: TopicIdPartition, mirrored: Mirrored, response: A },
     /// Gives a repair the response of another replica. It has no response.
     Copies { partition: TopicIdPartition, request: CopyRequest, copies: Option<Copies> },
     /// Returns the state of a log's idempotent producers.
@@ -116,6 +118,7 @@ impl<A> Command<A> {
                 items.iter().map(|item| item.batch.bytes.len() as u64).sum()
             }
             Self::ReplicaAppend { appends, .. } => appends.iter().map(fetched).sum(),
+            Self::Mirror { mirrored, .. } => mirrored.batches.len() as u64,
             _ => 0,
         }
     }
@@ -139,7 +142,8 @@ pub enum Outcome {
     Followers(Vec<FollowerLag>),
     /// Where to fetch next, for each append, in the order of the appends.
     ReplicaAppended(Vec<Result<FollowerPosition, ReplicateError>>),
-    BucketResponseApplied(Result<(), ReplicateError>),
+    /// The result of what the bucket or a source has returned.
+    Applied(Result<(), ReplicateError>),
 }
 
 typed_responses!(Outcome {
@@ -151,7 +155,7 @@ typed_responses!(Outcome {
     Erased => Vec<bool>,
     Followers => Vec<FollowerLag>,
     ReplicaAppended => Vec<Result<FollowerPosition, ReplicateError>>,
-    BucketResponseApplied => Result<(), ReplicateError>,
+    Applied => Result<(), ReplicateError>,
 });
 
 /// The lag of a follower, as its leader knows it.
@@ -203,6 +207,9 @@ pub enum ProduceError {
          or the bucket; send the batch again, and see varve cluster health if this lasts"
     )]
     LoadingProducers,
+    /// The batch is not written.
+    #[error("the topic is a read-only mirror of another cluster; write to its source")]
+    Mirror,
     /// The owner may hold no more producer state on this broker. The batch is not written.
     #[error(
         "this user starts new producers too quickly for the broker's memory; send the batch again, \
@@ -232,6 +239,7 @@ impl From<AppendRejection> for ProduceError {
             AppendRejection::NotEnoughReplicas => Self::NotEnoughReplicas,
             AppendRejection::NotEnoughReplicasAfterAppend => Self::NotEnoughReplicasAfterAppend,
             AppendRejection::LoadingProducers => Self::LoadingProducers,
+            AppendRejection::Mirror => Self::Mirror,
         }
     }
 }

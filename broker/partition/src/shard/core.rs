@@ -199,10 +199,18 @@ impl<D: Disk, A> ShardCore<D, A> {
                 let result = self.on_bucket_response(&partition, *content);
                 self.respond(
                     response,
-                    Outcome::BucketResponseApplied(
-                        result.unwrap_or(Err(ReplicateError::RoleChanged)),
-                    ),
+                    Outcome::Applied(result.unwrap_or(Err(ReplicateError::RoleChanged))),
                 );
+            }
+            Command::Mirror { partition, mirrored, response } => {
+                let log = self.logs.log(&partition);
+                let result = match log.is_none_or(|log| self.producer_budget.admits_mirror(log)) {
+                    true => self.step(&partition, |replica, cx| replica.on_mirrored(&mirrored, cx)),
+                    false => Some(Err(ReplicateError::ProducerMemoryFull)),
+                };
+                self.effects.push(Effect::Appended { partition });
+                let result = result.unwrap_or(Err(ReplicateError::RoleChanged));
+                self.respond(response, Outcome::Applied(result));
             }
             Command::Copies { partition, request, copies } => {
                 self.step(&partition, |replica, cx| {

@@ -45,9 +45,9 @@ pub fn produce_error(error: &ProduceError) -> ErrorCode {
         ProduceError::NotEnoughReplicasAfterAppend => ErrorCode::NotEnoughReplicasAfterAppend,
         // All producers send the batch again after this code, and know that it was not written.
         // librdkafka does not retry THROTTLING_QUOTA_EXCEEDED.
-        ProduceError::ProducerMemoryFull | ProduceError::TooManyProducers => {
-            ErrorCode::NotEnoughReplicas
-        }
+        ProduceError::ProducerMemoryFull
+        | ProduceError::TooManyProducers
+        | ProduceError::Mirror => ErrorCode::NotEnoughReplicas,
         ProduceError::LoadingProducers => ErrorCode::KafkaStorageError,
         // Clients retry this code after a backoff with the same broker, which is right for a full
         // queue.

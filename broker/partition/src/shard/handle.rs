@@ -10,12 +10,13 @@ use parking_lot::RwLock;
 use tokio::sync::mpsc;
 use varve_budget::Owner;
 use varve_metadata::topic_config::PartitionConfig;
+use varve_protocol::mirror::MirrorState;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset, Tiering, TopicIdPartition,
 };
 use varve_replication::{
-    Copies, CopyRequest, Decision, FollowerPosition, Positions, Proposal, ReplicaRole,
+    Copies, CopyRequest, Decision, FollowerPosition, Mirrored, Positions, Proposal, ReplicaRole,
     ReplicateError, RoleView,
 };
 use varve_runtime::fair_semaphore::FairSemaphore;
@@ -245,6 +246,24 @@ impl PartitionHandle {
             content: Box::new(content),
             response,
         };
+        // If the shard has stopped, the command is dropped, and the response channel closes.
+        let _ = self.shared.queue.send(Message::Command(command)).await;
+        responded.receive().await.unwrap_or(Err(ReplicateError::RoleChanged))
+    }
+
+    /// The state of the partition, if it is a mirror.
+    #[must_use]
+    pub fn mirror(&self) -> Option<MirrorState> {
+        self.shared.role.load().mirror
+    }
+
+    /// Appends the batches of a mirror's source. They are not yet durable on return.
+    ///
+    /// # Errors
+    /// Those of [`Replica::on_mirrored`](varve_replication::Replica::on_mirrored).
+    pub async fn append_mirrored(&self, mirrored: Mirrored) -> Result<(), ReplicateError> {
+        let (response, responded) = PendingResponse::channel();
+        let command = Command::Mirror { partition: self.partition(), mirrored, response };
         // If the shard has stopped, the command is dropped, and the response channel closes.
         let _ = self.shared.queue.send(Message::Command(command)).await;
         responded.receive().await.unwrap_or(Err(ReplicateError::RoleChanged))

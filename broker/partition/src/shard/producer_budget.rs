@@ -94,6 +94,14 @@ impl ProducerBudget {
         Ok(())
     }
 
+    /// Whether a mirror may append more. No eviction removes the open transactions of its source.
+    pub(super) fn admits_mirror<D: Disk>(&mut self, log: &Log<D>) -> bool {
+        self.update(log);
+        let is_small = log.producer_bytes() <= self.budget.limit() / OWNER_RESERVE_DIVISOR;
+        let has_room = is_small && self.budget.has_room(0);
+        log.producer_bytes() == 0 || has_room || self.budget.admits(&Owner::Unknown, 1)
+    }
+
     /// The known owners together never get more than the limit.
     fn fits_reserve(&self, owner: &Owner, bytes: u64) -> bool {
         let limit = self.budget.limit();

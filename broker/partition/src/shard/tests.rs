@@ -10,7 +10,7 @@ use varve_protocol::vocabulary::{
     Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, PartitionIndex, ProducerEpoch,
     ProducerId, TimestampMs, TopicId, TopicIdPartition,
 };
-use varve_replication::{AckRule, Assignment, Fetched, LeaderOffsets, LeaderResponse};
+use varve_replication::{AckRule, Assignment, Fetched, LeaderOffsets, LeaderResponse, Mirrored};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
     AppendError, AppendOrigin, Disk, LogShard, OffsetsChecksum, SimDisk, SpaceLimits,
@@ -572,6 +572,29 @@ fn the_largest_owner_of_producers_waits_until_they_expire() {
     assert_eq!(budget.held(), 0);
     assert_eq!(world.send_as("eve", 27, 1), rejected, "it must not overtake the first batch");
     assert_eq!(world.send_as("eve", 27, 0), "7:[28]");
+}
+
+#[test]
+fn the_producers_of_a_mirror_leave_room_for_those_of_other_topics() {
+    let budget = Budget::new(4_000);
+    let mut world = TestShard::with_budget(SimDisk::new(1), budget.clone());
+    world.create(0, LogConfig::default());
+    world.create(1, LogConfig::default());
+    let mut role = single_replica(1);
+    role.assignment.mirror = Some(Default::default());
+    role.assignment.partition_epoch += 1;
+    world.command(Command::SetRoles { roles: vec![role], response: 0 });
+    for producer in 0..100 {
+        let mut batch = batch_of(producer, 0).bytes.to_vec();
+        patch_base_offset_and_epoch(&mut batch, Offset(producer), LeaderEpoch(3)).unwrap();
+        let mirrored =
+            Mirrored { epoch: LeaderEpoch(3), offset: Offset(producer), batches: batch.into() };
+        world.command(Command::Mirror { partition: tp(1), mirrored, response: 0 });
+    }
+    world.flush();
+    world.output();
+    assert!((2_000..4_000).contains(&budget.held()), "{}", budget.held());
+    assert_eq!(world.send_as("ann", 200, 0), "7:[0]");
 }
 
 /// Regression: the flood removed the rejection of the first batch. The log then accepted the second

@@ -64,6 +64,9 @@ impl Serving {
         self.tasks.spawn("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
         self.tasks.spawn_critical("undo", crate::undo::run(Arc::clone(&self.broker)));
         self.tasks.spawn_critical("tiering", crate::tiering::run(Arc::clone(&self.broker)));
+        if !self.broker.mirrors.sources.is_empty() {
+            self.tasks.spawn_critical("mirrors", crate::mirroring::run(Arc::clone(&self.broker)));
+        }
         self.tasks.spawn("labels", keep_labels(Arc::clone(&self.broker)));
         self.tasks.spawn("activity", record_activity(Arc::clone(&self.broker)));
         let catching_up = watch_catch_up(self.broker.metadata.clone(), Arc::clone(&self.health));

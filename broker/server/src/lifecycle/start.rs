@@ -6,6 +6,7 @@
 //! and ports         registration          coordinators           clients
 //! ```
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use thiserror::Error;
 use tokio::sync::{oneshot, watch};
 use varve_config::BrokerConfig;
 use varve_controller::BrokerRegistration;
+use varve_mirror::SourceSettings;
 use varve_net::listener::{Admission, DescriptorPlan, ServerLimits};
 use varve_net::peers::{HelloError, PeersOptions};
 use varve_net::peers::{LocalIdentity, internal_address};
@@ -60,6 +62,7 @@ use crate::metadata_log::{
     HostReady, MetadataHandle, MetadataObserver, MetadataOptions, OpenError, OpenedMetadata,
     Reconciled, StartedMetadata, count_replica_changes, log_epochs,
 };
+use crate::mirroring::{Mirrors, Sources};
 use crate::ports::{ClientPort, InternalPort};
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
@@ -95,6 +98,8 @@ pub struct Setup {
     pub tier: TierLimits,
     /// Replaces the bucket, whatever its URL is.
     pub bucket: Option<Arc<dyn Bucket>>,
+    /// Replaces the files in `mirror.sources_dir`.
+    pub sources: Option<BTreeMap<String, SourceSettings>>,
     /// Whether the configuration is translated from Kafka's, whose users expect a restart to apply it.
     pub is_translated: bool,
 }
@@ -111,6 +116,7 @@ impl Default for Setup {
             shard_observer: None,
             tier: TierLimits::default(),
             bucket: None,
+            sources: None,
             is_translated: false,
         }
     }
@@ -450,6 +456,7 @@ impl Joined {
         let broker = Arc::new(Broker {
             shares: ShareLeader::new(shares, &budgets),
             remote,
+            mirrors: Mirrors::new(Sources::new(config, bound.setup.sources.clone())),
             connections,
             fetch_sessions: SessionCache::new(sessions_max, budgets.fetch_sessions.clone()),
             metadata_responses: ResponseCache::default(),

@@ -33,8 +33,9 @@ use varve_protocol::messages::{
     QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest,
 };
 use varve_protocol::messages::{
-    AlterHistoryRequest, CommitRemoteLogsRequest, FetchCopiesRequest, FetchCopiesResponse,
-    ReportLogsRequest, RestoreOffsetsRequest, StepDownRequest, StepDownResponse,
+    AlterHistoryRequest, AlterMirrorsRequest, CommitRemoteLogsRequest, FetchCopiesRequest,
+    FetchCopiesResponse, ReportLogsRequest, RestoreOffsetsRequest, StepDownRequest,
+    StepDownResponse,
 };
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition,
@@ -204,6 +205,7 @@ impl InternalService {
             ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
             ApiKey::AlterPartition => self.on_alter_partition(peer, incoming),
             ApiKey::AlterHistory => self.on_alter_history(peer, incoming),
+            ApiKey::AlterMirrors => self.on_alter_mirrors(peer, incoming),
             ApiKey::CommitRemoteLogs => self.on_commit_remote_logs(peer, incoming),
             ApiKey::AddPartitionsToTxn
             | ApiKey::WriteTxnMarkers
@@ -589,6 +591,20 @@ impl InternalService {
         Ok(later(async move {
             let response = crate::undo::decide_edit(&metadata, peer.broker, request.edit).await;
             respond::<AlterHistoryRequest>(header, &response)
+        }))
+    }
+
+    fn on_alter_mirrors(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: AlterMirrorsRequest = incoming.decode()?;
+        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        Ok(later(async move {
+            let response = crate::mirroring::decide_edits(&metadata, peer.broker, request).await;
+            respond::<AlterMirrorsRequest>(header, &response)
         }))
     }
 

@@ -58,10 +58,14 @@ pub(super) async fn load(
         true => Err(LoadError::Damaged(error)),
         false => Err(error.into()),
     };
-    let continuation = match store.continuation(at, broker.metadata.now().wall).await {
+    let mut continuation = match store.continuation(at, broker.metadata.now().wall).await {
         Ok(continuation) => continuation,
         Err(error) => skip(error).await.map(|()| Continuation::without_manifest(at))?,
     };
+    // The next offsets of a mirror are those of its source, which also has the markers.
+    if handle.mirror().is_some() {
+        continuation.markers.clear();
+    }
     let is_after_gap =
         || handle.reader().epochs().last().is_some_and(|latest| latest.epoch == at.leader_epoch);
     loop {

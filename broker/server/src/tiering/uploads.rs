@@ -621,7 +621,10 @@ impl Uploader {
             false => i64::MAX,
         };
         upload.producers_mut().expire(now.wall, expiration_ms, config.producers_max);
-        let log = upload.finish(handle.high_watermark()).await;
+        // A load adds no markers to a mirror, so the pointer must not count any.
+        let markers_end =
+            if handle.mirror().is_some() { Offset(0) } else { handle.high_watermark() };
+        let log = upload.finish(markers_end).await;
         if log == Err(OwnerError::Empty) {
             *self.is_verified.lock().await = false;
         }
@@ -766,7 +769,8 @@ impl Progress {
         let request = known.unwrap_or_else(|| Request {
             number,
             epoch: at.leader_epoch,
-            end: handle.log_end(),
+            // A transaction of another cluster may never end here, and must not delay the backups.
+            end: if handle.mirror().is_some() { stable_end(handle) } else { handle.log_end() },
         });
         self.requested = (number > 0).then_some(request);
         let log = &at.log;

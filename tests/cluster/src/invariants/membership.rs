@@ -148,9 +148,13 @@ fn check(
         (true, false) => coverage.hit(Branch::Reassigned),
         _ => {}
     }
-    // The pointer to the bucket has its own version, and trims do not concern replication.
-    let rest =
-        || PartitionImage { remote: before.remote, trims: before.trims.clone(), ..now.clone() };
+    // The pointer to the bucket has its own version, and trims and the state of a mirror do not concern replication.
+    let rest = || PartitionImage {
+        remote: before.remote,
+        trims: before.trims.clone(),
+        mirror: before.mirror,
+        ..now.clone()
+    };
     let has_changed = before != now && *before != rest();
     if before.leader_epoch > now.leader_epoch
         || before.partition_epoch > now.partition_epoch

@@ -208,6 +208,8 @@ impl Invariants {
             let scratch =
                 metadata.image.stored_topics().filter(|it| it.name.starts_with(SCRATCH_PREFIX));
             self.scratch_topics.extend(scratch.map(|topic| topic.id));
+            let mirrors = metadata.image.stored_topics().filter(|topic| topic.source.is_some());
+            self.without_history.extend(mirrors.flat_map(|topic| topic.topic_id_partitions()));
         }
         let reads_shard = reads_shard && shard_version > 0;
         let partitions = reads_shard.then(|| broker.partitions());

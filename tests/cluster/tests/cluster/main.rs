@@ -11,6 +11,7 @@ mod group_undo;
 mod lag;
 mod late_requests;
 mod lost_rack;
+mod mirrors;
 mod queues;
 mod quotes;
 mod replaced_brokers;

@@ -313,11 +313,14 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Settings that are observed in `src/security`, with the file.
-static OF_SECURITY: &[(&str, &[&str])] = &[
-    ("acls", &["http.hosts", "security.mode", "security.audit_file", "security.audit_bytes_max"]),
+/// Settings that other tests observe, with their file.
+static OF_OTHER_TESTS: &[(&str, &[&str])] = &[
     (
-        "certificates",
+        "security/acls",
+        &["http.hosts", "security.mode", "security.audit_file", "security.audit_bytes_max"],
+    ),
+    (
+        "security/certificates",
         &[
             "listeners.kafka.tls.crl",
             "listeners.internal.tls.crl",
@@ -329,9 +332,9 @@ static OF_SECURITY: &[(&str, &[&str])] = &[
             "security.super_users",
         ],
     ),
-    ("limits", &["memory.group_bytes_max", "memory.transaction_bytes_max"]),
+    ("security/limits", &["memory.group_bytes_max", "memory.transaction_bytes_max"]),
     (
-        "logins",
+        "security/logins",
         &[
             "listeners.kafka.auth",
             "security.admin_password_file",
@@ -340,7 +343,7 @@ static OF_SECURITY: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "schemas",
+        "security/schemas",
         &[
             "schema_registry.url",
             "schema_registry.user",
@@ -349,7 +352,7 @@ static OF_SECURITY: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "tokens",
+        "security/tokens",
         &[
             "security.oidc.issuer",
             "security.oidc.audience",
@@ -361,19 +364,19 @@ static OF_SECURITY: &[(&str, &[&str])] = &[
             "security.oidc.roles_claim",
         ],
     ),
+    ("mirrors", &["mirror.sources_dir"]),
 ];
 
 #[test]
 fn every_key_of_the_file_has_an_effect() {
     let proven = EFFECTS.iter().flat_map(|effect| effect.changed).map(|(key, _)| *key);
     let unseen = UNSEEN.iter().map(|(key, ..)| *key);
-    for (file, keys) in OF_SECURITY {
-        keys.iter().for_each(|key| {
-            check_used(&[(key, "", &format!("tests/integration/src/security/{file}.rs"))])
-        });
+    for (file, keys) in OF_OTHER_TESTS {
+        keys.iter()
+            .for_each(|key| check_used(&[(key, "", &format!("tests/integration/src/{file}.rs"))]));
     }
-    let secure = OF_SECURITY.iter().flat_map(|(_, keys)| *keys).copied();
-    let named: BTreeSet<String> = proven.chain(unseen).chain(secure).map(str::to_owned).collect();
+    let others = OF_OTHER_TESTS.iter().flat_map(|(_, keys)| *keys).copied();
+    let named: BTreeSet<String> = proven.chain(unseen).chain(others).map(str::to_owned).collect();
     let keys: BTreeSet<String> = BrokerConfig::keys().into_iter().map(|key| key.name).collect();
     let missing: Vec<_> = keys.difference(&named).collect();
     assert!(missing.is_empty(), "say in EFFECTS what these keys change: {missing:?}");

@@ -16,7 +16,7 @@ use varve_metadata::{
 };
 use varve_partition::leadership::leader_partition;
 use varve_partition::shard::error_codes::produce_error;
-use varve_partition::shard::{PartitionHandle, Partitions, start_append};
+use varve_partition::shard::{PartitionHandle, Partitions, ProduceError, start_append};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, PartitionIndex, TopicId, TopicIdPartition};
 
@@ -168,7 +168,15 @@ impl MarkerWriter {
         );
         for ((name, partition), result) in appending.into_iter().zip(started.wait().await) {
             self.verified.remove(&partition, marker.producer_id);
-            let error = result.err().map_or(ErrorCode::None, |error| produce_error(&error));
+            let error = match result {
+                Ok(_) => ErrorCode::None,
+                Err(ProduceError::Mirror) if transactional_id.is_empty() => {
+                    ErrorCode::PolicyViolation
+                }
+                // The transaction has no record there.
+                Err(ProduceError::Mirror) => ErrorCode::None,
+                Err(error) => produce_error(&error),
+            };
             results.push((name, error));
         }
         results

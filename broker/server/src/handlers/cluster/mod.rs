@@ -14,6 +14,7 @@ mod describe_tiering;
 pub(crate) mod elect_leaders;
 pub(crate) mod list_partition_reassignments;
 mod manage_backups;
+mod mirrors;
 pub(crate) mod unregister_broker;
 pub(crate) mod update_features;
 pub(crate) mod voters;

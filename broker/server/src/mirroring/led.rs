@@ -1,0 +1,163 @@
+//! A partition of a mirror that this broker leads, within one leader epoch.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use varve_metadata::TopicImage;
+use varve_mirror::{Local, PartitionMirror};
+use varve_partition::shard::{PartitionHandle, ReplicaRole};
+use varve_protocol::codec::Text;
+use varve_protocol::messages::alter_mirrors::MirrorEdit;
+use varve_protocol::mirror::{MirrorReport, MirrorSource};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
+use varve_runtime::clock;
+
+use super::Status;
+use crate::broker::Broker;
+
+/// The next attempt waits for as long as the partition has failed, within these bounds.
+const BACKOFF_MS_MIN: i64 = 20;
+const BACKOFF_MS_MAX: i64 = 2_000;
+/// Elections end sooner, and are not logged.
+const WARNING_DELAY_MS: i64 = 10_000;
+
+/// Invariant: the broker has a status for the partition exactly while this value exists.
+pub(super) struct Led {
+    broker: Arc<Broker>,
+    pub(super) handle: PartitionHandle,
+    pub(super) epoch: LeaderEpoch,
+    name: Arc<str>,
+    pub(super) source: Arc<MirrorSource>,
+    partition_count: i32,
+    mirror: PartitionMirror,
+    pub(super) retry_at: MonotonicMs,
+    /// The next fetch waits until this is committed. So at most two responses are not.
+    pub(super) awaited_end: Offset,
+    pub(super) appended_at: MonotonicMs,
+    has_warned: bool,
+}
+
+impl Led {
+    /// `None` if the partition needs no such value, or has one.
+    pub(super) fn new(
+        broker: &Arc<Broker>,
+        topic: &TopicImage,
+        name: TopicIdPartition,
+    ) -> Option<Self> {
+        let handle = broker.partitions.get(&name)?;
+        let epoch = following_epoch(&handle)?;
+        let source = topic.source.clone()?;
+        let mut statuses = broker.mirrors.statuses.lock();
+        if statuses.contains_key(&name) {
+            return None;
+        }
+        statuses.insert(name, Status::default());
+        Some(Self {
+            broker: Arc::clone(broker),
+            handle,
+            epoch,
+            name: Arc::clone(&topic.name),
+            source,
+            partition_count: topic.partition_count(),
+            mirror: PartitionMirror::default(),
+            retry_at: MonotonicMs(0),
+            awaited_end: Offset(0),
+            appended_at: MonotonicMs(0),
+            has_warned: false,
+        })
+    }
+
+    /// Takes the latest metadata. Returns whether the partition still follows in this epoch.
+    pub(super) fn refresh(&mut self) -> bool {
+        let image = self.broker.metadata.committed();
+        let Some(topic) = image.topic_by_id(self.handle.partition().topic_id) else { return false };
+        let Some(source) = topic.source.clone() else { return false };
+        self.source = source;
+        self.partition_count = topic.partition_count();
+        following_epoch(&self.handle) == Some(self.epoch)
+    }
+
+    pub(super) fn mirror(&self) -> &PartitionMirror {
+        &self.mirror
+    }
+
+    /// Gives the state machine an input, with the present positions.
+    pub(super) fn input<T>(
+        &mut self,
+        input: impl FnOnce(&mut PartitionMirror, &Local<'_>) -> T,
+    ) -> T {
+        let local = Local {
+            source: &self.source,
+            state: self.handle.mirror().unwrap_or_default(),
+            partition: self.handle.partition().partition,
+            partition_count: self.partition_count,
+            leader_epoch: self.epoch,
+            first_offset: self.handle.first_offset(),
+            log_end: self.handle.log_end(),
+        };
+        input(&mut self.mirror, &local)
+    }
+
+    pub(super) fn on_source_end(&mut self, end: Offset) {
+        let own_end = self.handle.high_watermark();
+        self.with_status(|status| status.lag.on_source_end(end, own_end, clock::monotonic()));
+    }
+
+    pub(super) fn on_success(&mut self) {
+        self.with_status(|status| status.failure = None);
+        if std::mem::take(&mut self.has_warned) {
+            tracing::info!(
+                topic = &*self.name,
+                partition = self.handle.partition().partition.0,
+                "mirror continues"
+            );
+        }
+    }
+
+    /// The partition begins again with its checks, after a backoff.
+    pub(super) fn on_failure(&mut self, error: &dyn Display) {
+        let now = clock::monotonic();
+        let since = self.with_status(|status| {
+            let since = status.failure.as_ref().map_or(now, |(since, _)| *since);
+            status.failure = Some((since, Text::new(error)));
+            since
+        });
+        self.mirror.reset();
+        self.retry_at = now.after((now - since).clamp(BACKOFF_MS_MIN, BACKOFF_MS_MAX));
+        if now - since >= WARNING_DELAY_MS && !std::mem::replace(&mut self.has_warned, true) {
+            self.warn("failed to follow the source of a mirror, retrying", error);
+        }
+    }
+
+    pub(super) fn warn(&self, message: &str, cause: &dyn Display) {
+        let partition = self.handle.partition().partition.0;
+        let offset = self.handle.log_end().0;
+        tracing::warn!(topic = &*self.name, partition, offset, source = self.source.name, %cause, "{message}");
+    }
+
+    fn with_status<T>(&self, change: impl FnOnce(&mut Status) -> T) -> T {
+        let mut statuses = self.broker.mirrors.statuses.lock();
+        change(statuses.get_mut(&self.handle.partition()).expect("a led partition has a status"))
+    }
+}
+
+impl Drop for Led {
+    fn drop(&mut self) {
+        self.broker.mirrors.statuses.lock().remove(&self.handle.partition());
+    }
+}
+
+/// The leader epoch, if this broker leads the partition of a mirror that is not halted.
+pub(super) fn following_epoch(handle: &PartitionHandle) -> Option<LeaderEpoch> {
+    let role = handle.role();
+    (role.name == ReplicaRole::Leader && role.mirror?.halt.is_none()).then_some(role.leader_epoch)
+}
+
+pub(super) fn edit(
+    handle: &PartitionHandle,
+    leader_epoch: LeaderEpoch,
+    report: MirrorReport,
+) -> MirrorEdit {
+    let TopicIdPartition { topic_id, partition } = handle.partition();
+    MirrorEdit::Report { topic_id, partition, leader_epoch, report }
+}

@@ -1,0 +1,146 @@
+//! Verifies the partitions that have copied gaps, once they have caught up. They take turns.
+
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use varve_mirror::{Bounds, Comparison, Failure, Page, RemoteSide, Side, Verdict, verify};
+use varve_partition::reader::{PartitionReader, ReadRequest};
+use varve_partition::shard::PartitionHandle;
+use varve_protocol::messages::AlterMirrorsRequest;
+use varve_protocol::messages::fetch::AbortedTransaction;
+use varve_protocol::mirror::{HaltReason, MirrorReport, MirrorSource};
+use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_runtime::spawn;
+
+use super::follow::Following;
+use super::led::{edit, following_epoch};
+use super::{note_result, send_edits};
+use crate::broker::Broker;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// After an attempt without a result. Each attempt may read the whole partition.
+const RETRY_BACKOFF: Duration = Duration::from_secs(10);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// See [`Comparison::keys_max`].
+const KEY_BYTES: usize = 64;
+
+/// Runs until it is dropped.
+pub(super) async fn verify_all(following: &Following) {
+    let broker = &following.broker;
+    loop {
+        let mut pause = CHECK_INTERVAL;
+        let names: Vec<_> = broker.mirrors.statuses.lock().keys().copied().collect();
+        for name in names {
+            let Some((handle, source)) = find_due(following, name) else { continue };
+            let result = verify_one(following, &handle, &source).await;
+            if result.is_err() || find_due(following, name).is_some() {
+                pause = RETRY_BACKOFF;
+            }
+            if let Some(status) = broker.mirrors.statuses.lock().get_mut(&name) {
+                note_result(&mut status.unchecked, "verify the copy", &result);
+            }
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+fn find_due(
+    following: &Following,
+    name: TopicIdPartition,
+) -> Option<(PartitionHandle, Arc<MirrorSource>)> {
+    let handle = following.broker.partitions.get(&name)?;
+    let state = handle.mirror().filter(|state| state.is_unverified() && state.halt.is_none())?;
+    let source = following.broker.metadata.load().topic_by_id(name.topic_id)?.source.clone()?;
+    (source.name == following.name && handle.high_watermark() >= state.gaps_end)
+        .then_some((handle, source))
+}
+
+async fn verify_one(
+    following: &Following,
+    handle: &PartitionHandle,
+    source: &MirrorSource,
+) -> Result<(), Failure> {
+    let broker = &following.broker;
+    let Some(epoch) = following_epoch(handle) else { return Ok(()) };
+    let partition = handle.partition().partition.0;
+    let mut theirs = RemoteSide::new(following.source().await?.0, &source.topic, partition);
+    let is_compacted = handle.config().is_some_and(|config| config.cleanup.compact);
+    let comparison = Comparison {
+        is_compacted: is_compacted || theirs.is_compacted().await?,
+        keys_max: broker.config.memory.mirror_bytes_max().as_usize() / KEY_BYTES,
+        limits: broker.mirrors.sources.decompress_limits(),
+    };
+    let mut own = LocalSide { broker: Arc::clone(broker), handle: handle.clone() };
+    let report = match verify(&mut theirs, &mut own, comparison).await? {
+        Verdict::Equal { end, .. } => MirrorReport::Verified { end },
+        Verdict::Different(difference) => {
+            tracing::warn!(
+                topic = source.topic, partition, source = source.name, %difference,
+                "halting a mirror that differs from its source; `varve mirror status` names the remedy"
+            );
+            MirrorReport::Halt { reason: HaltReason::MissedCleanup }
+        }
+    };
+    let request =
+        AlterMirrorsRequest { edits: vec![edit(handle, epoch, report)], ..Default::default() };
+    match send_edits(broker, request, COMMIT_TIMEOUT).await {
+        Ok(_) => Ok(()),
+        Err(code) => Err(Failure::Request(format!("the controller responds with {code}"))),
+    }
+}
+
+struct LocalSide {
+    broker: Arc<Broker>,
+    handle: PartitionHandle,
+}
+
+impl Side for LocalSide {
+    fn bounds(&mut self) -> BoxFuture<'_, Result<Bounds, Failure>> {
+        Box::pin(std::future::ready(Ok(Bounds {
+            start: self.handle.first_offset(),
+            last_stable: self.handle.last_stable_offset(),
+            high_watermark: self.handle.high_watermark(),
+        })))
+    }
+
+    fn read(&mut self, offset: Offset) -> BoxFuture<'_, Result<Page, Failure>> {
+        let broker = Arc::clone(&self.broker);
+        let handle = self.handle.clone();
+        Box::pin(spawn::blocking(move || read_page(&broker, &handle, offset)))
+    }
+}
+
+fn read_page(broker: &Broker, handle: &PartitionHandle, offset: Offset) -> Result<Page, Failure> {
+    let unreadable = |error: &dyn std::fmt::Display| {
+        Failure::Request(format!("the mirror is unreadable: {error}"))
+    };
+    let readable_end = handle.last_stable_offset();
+    let request = ReadRequest {
+        offsets: offset..readable_end,
+        readable_end,
+        bytes_max: PAGE_BYTES_MAX,
+        at_least_one: true,
+        lists_aborted: true,
+        downloaded_bytes: 0,
+    };
+    let read = match PartitionReader::new(handle, &*broker.remote).poll_read(&request) {
+        Poll::Pending => return Ok(Page::default()),
+        Poll::Ready(Ok(read)) => read,
+        Poll::Ready(Err(_)) if offset < handle.first_offset() => {
+            return Err(Failure::Rejected(varve_protocol::ErrorCode::OffsetOutOfRange));
+        }
+        Poll::Ready(Err(failure)) => return Err(unreadable(&failure)),
+    };
+    let entry = |aborted: &varve_storage::AbortedTransaction| AbortedTransaction {
+        producer_id: aborted.producer_id.0,
+        first_offset: aborted.first_offset.0,
+    };
+    let aborted = read.aborted.iter().map(entry).collect();
+    Ok(Page {
+        batches: read.into_record_set().to_bytes().map_err(|error| unreadable(&error))?,
+        aborted,
+    })
+}

@@ -1,0 +1,120 @@
+//! Runs the mirror topics that this broker leads. `varve-mirror` decides, and these tasks perform.
+//! docs/internals/mirrors.md explains the design.
+//!
+//! - `sources`: the files that describe other clusters.
+//! - `follow`: one task for each source, which passes partitions between its rounds.
+//! - `round`: one exchange with one broker of the source. `led`: a partition in it.
+//! - `local_side`: reads the mirror for a verification.
+//! - `edits`: sends changes to the controller.
+
+mod cleanup;
+mod edits;
+mod follow;
+mod led;
+mod local_side;
+mod round;
+mod sources;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use varve_mirror::{Failure, Lag};
+use varve_partition::shard::PartitionHandle;
+use varve_protocol::codec::Text;
+use varve_protocol::messages::describe_mirrors::{MirrorFailure, MirrorProgress};
+use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
+use varve_runtime::spawn::{self, Thread};
+use varve_runtime::{ThreadKind, clock};
+
+pub(crate) use self::edits::{decide_edits, send_edits};
+pub(crate) use self::sources::Sources;
+use crate::broker::Broker;
+
+/// A look for mirrors reads all topics, so changes of the metadata wait this long for the next one.
+const SCAN_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What the handlers and the tasks of mirrors share.
+#[derive(Debug)]
+pub(crate) struct Mirrors {
+    pub(crate) sources: Sources,
+    /// The partitions that the tasks have. Held for one entry.
+    statuses: Mutex<BTreeMap<TopicIdPartition, Status>>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Status {
+    lag: Lag,
+    /// The time of the first failed attempt, and the last cause.
+    failure: Option<(MonotonicMs, Text)>,
+    /// The same for the verification.
+    unchecked: Option<(MonotonicMs, Text)>,
+    /// The same for the compaction settings.
+    settings: Option<(MonotonicMs, Text)>,
+}
+
+/// Updates a field of [`Status`] after an attempt to do `activity`.
+fn note_result(
+    known: &mut Option<(MonotonicMs, Text)>,
+    activity: &str,
+    result: &Result<(), Failure>,
+) {
+    let since = known.take().map_or_else(clock::monotonic, |(since, _)| since);
+    let text = |failure| Text::new(format_args!("failed to {activity}: {failure}"));
+    *known = result.as_ref().err().map(|failure| (since, text(failure)));
+}
+
+impl Mirrors {
+    pub(crate) fn new(sources: Sources) -> Self {
+        Self { sources, statuses: Mutex::default() }
+    }
+
+    /// For a partition that this broker leads.
+    pub(crate) fn progress(&self, handle: &PartitionHandle) -> MirrorProgress {
+        let status = self.statuses.lock().get(&handle.partition()).cloned().unwrap_or_default();
+        let end = handle.high_watermark();
+        let now = clock::monotonic();
+        let failure = status.failure.or(status.unchecked).or(status.settings);
+        MirrorProgress {
+            end,
+            source_end: status.lag.source_end().unwrap_or(Offset(-1)),
+            lag_ms: status.lag.complete_at(end).map_or(-1, |at| now - at),
+            failure: failure.map(|(since, text)| MirrorFailure { age_ms: now - since, text }),
+        }
+    }
+}
+
+/// Runs until the broker stops. Each source has a thread, so that it delays neither clients nor other sources.
+pub(crate) async fn run(broker: Arc<Broker>) {
+    let mut running = BTreeMap::new();
+    loop {
+        let index = broker.metadata.applied_index();
+        let image = broker.metadata.image();
+        let names: BTreeSet<_> =
+            image.topics().filter_map(|topic| Some(topic.source.as_ref()?.name.clone())).collect();
+        drop(image);
+        running.retain(|name, _| names.contains(name));
+        let mut has_failed = false;
+        for name in names {
+            if running.contains_key(&name) {
+                continue;
+            }
+            match Thread::start("mirror", ThreadKind::Network) {
+                Ok(thread) => {
+                    let task = follow::run(Arc::clone(&broker), name.clone());
+                    running
+                        .insert(name, (spawn::run_on(&*thread.executor(), "mirror", task), thread));
+                }
+                Err(error) => {
+                    tracing::error!(source = name, %error, "failed to start the thread of a source");
+                    has_failed = true;
+                }
+            }
+        }
+        if !has_failed {
+            broker.metadata.wait_applied_change(index).await;
+        }
+        tokio::time::sleep(SCAN_INTERVAL).await;
+    }
+}
