@@ -1,12 +1,16 @@
 //! The settings of the brokers.
 
 use varve_config::{ByteSize, DurationMs};
+use varve_protocol::release::ClusterVersion;
 use varve_storage::{ShardOptions, SimDisk};
 use varve_test::ClusterHandle;
 use varve_test::machine::Machine;
 use varve_test::simulation::Random;
 
 use crate::profile::Profile;
+
+/// A run with an upgrade begins here, so that the upgrade is the one that users make. A restore needs the newest version.
+pub(crate) const OLD_RELEASE: ClusterVersion = ClusterVersion(ClusterVersion::NEWEST.0 - 1);
 
 /// The sizes are tiny, so that files roll, limits are reached, and simulated disks stay small.
 pub(super) fn new_machine(
@@ -18,6 +22,9 @@ pub(super) fn new_machine(
     let mut machine = Machine::new(cluster, index, SimDisk::new(seed));
     let Machine { id, config, setup, .. } = &mut machine;
     config.node.id = id.0;
+    if profile.upgrades && !profile.restores {
+        setup.release.newest_version = OLD_RELEASE;
+    }
     config.rack =
         Some(format!("rack-{}", if profile.shares_racks { (id.0 + 1) / 2 } else { id.0 }));
     config.shards = profile.shards;

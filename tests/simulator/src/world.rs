@@ -33,7 +33,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::BrokerId;
 use varve_test::coverage::{Branch, Coverage};
 use varve_test::invariants::{CheckResult, Invariants, Violation};
@@ -326,10 +325,7 @@ impl World {
         while !self.is_over {
             self.next_step().await?;
         }
-        // docs/explanation/guarantees.md: "The simulator does not recover a cluster that it has
-        // upgraded"
-        let is_upgraded = self.invariants.newest.image.cluster_version() > ClusterVersion::NEWEST;
-        if self.profile.has_disaster && !is_upgraded && self.coverage.count(Branch::Healed) > 0 {
+        if self.profile.has_disaster && self.coverage.count(Branch::Healed) > 0 {
             self.run_disaster().await?;
         }
         Ok(())

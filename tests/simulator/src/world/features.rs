@@ -209,11 +209,6 @@ impl World {
         let seed = self.random.draw();
         let options = RunOptions { keeps_lines: self.trace.is_read(), ..RunOptions::default() };
         let mut restored = World::new(seed, Profile::for_restore(seed), bucket.share(), options);
-        // The former cluster can still finalize its upgrade.
-        let version = self.newest_release();
-        for machine in &mut restored.machines {
-            machine.setup.release.newest_version = version;
-        }
         let run = Run::new(&restored.cluster);
         restored.features.guests = Some(run.clone());
         self.restored = Some(Box::new(restored));

@@ -8,16 +8,12 @@ use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Exit;
 
 use super::Upgrades;
+use crate::machine::OLD_RELEASE;
 use crate::world::{World, index_of};
 
-const NEXT: ClusterVersion = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
+const NEXT: ClusterVersion = ClusterVersion::NEWEST;
 
 impl World {
-    /// The highest version that this cluster can reach.
-    pub(crate) fn newest_release(&self) -> ClusterVersion {
-        if self.profile.upgrades { NEXT } else { ClusterVersion::NEWEST }
-    }
-
     /// Chooses the release of a broker that starts.
     pub(crate) fn prepare_release(&mut self, index: usize) {
         // All brokers of a new cluster have the same release.
@@ -38,7 +34,7 @@ impl World {
         } else if *newest == NEXT {
             self.coverage.hit(Branch::RolledBack);
         }
-        *newest = if wants_next { NEXT } else { ClusterVersion::NEWEST };
+        *newest = if wants_next { NEXT } else { OLD_RELEASE };
     }
 
     /// Restarts a broker, so that it may get another release, or tries to finalize the upgrade.
