@@ -57,7 +57,8 @@ pub enum Risk {
 /// The first [`Risk`] that rules a mirror out.
 pub async fn inspect(
     source: &Source,
-    (located, links): (&Located, &BTreeMap<i32, Link>),
+    located: &Located,
+    links: &BTreeMap<i32, Link>,
     name: &str,
     from_ms: i64,
     response_bytes_max: usize,

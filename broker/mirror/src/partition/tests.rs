@@ -41,7 +41,7 @@ impl Fixture {
     fn comparing() -> Self {
         let mut fixture = Self::new();
         assert_eq!(fixture.metadata(0), Step::Continue);
-        assert_eq!(fixture.positions((3, 10), 0), Step::Continue);
+        assert_eq!(fixture.positions(3, 10, 0), Step::Continue);
         fixture
     }
 
@@ -63,7 +63,7 @@ impl Fixture {
         self.input(|mirror, local| mirror.on_metadata(local, &located, MonotonicMs(now_ms)))
     }
 
-    fn positions(&mut self, (epoch, end): (i32, i64), start: i64) -> Step {
+    fn positions(&mut self, epoch: i32, end: i64, start: i64) -> Step {
         let epoch_end = Some((LeaderEpoch(epoch), Offset(end)));
         self.input(|mirror, local| mirror.on_positions(local, epoch_end, Offset(start)))
     }
@@ -91,7 +91,7 @@ fn nothing_is_copied_or_trimmed_before_all_checks() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.metadata(0), Step::Continue);
     assert_eq!(fixture.fetched(batches("10:c")), Step::Continue);
-    assert_eq!(fixture.positions((3, 10), 0), Step::Continue);
+    assert_eq!(fixture.positions(3, 10, 0), Step::Continue);
     assert_eq!(fixture.input(|mirror, local| mirror.fetch_offset(local)), Some(Offset(9)));
     assert_eq!(fixture.fetched(Bytes::new()), Step::Continue);
     assert_eq!(fixture.trim_offset(5), None);
@@ -149,10 +149,10 @@ fn a_missing_topic_halts_only_if_it_stays_missing() {
 
 #[test]
 fn a_source_with_another_history_halts() {
-    for epoch_end in [(3, 9), (2, 20), (-1, -1)] {
+    for (epoch, end) in [(3, 9), (2, 20), (-1, -1)] {
         let mut fixture = Fixture::new();
         fixture.metadata(0);
-        assert_eq!(halt(fixture.positions(epoch_end, 0)), Some(HaltReason::Diverged));
+        assert_eq!(halt(fixture.positions(epoch, end, 0)), Some(HaltReason::Diverged));
     }
     let step = Fixture::comparing().fetched(batches("8:a,x 10:c"));
     assert_eq!(halt(step), Some(HaltReason::Diverged));
@@ -163,8 +163,8 @@ fn deleted_records_are_reported() {
     let mut fixture = Fixture::new();
     fixture.metadata(0);
     let missed = MirrorReport::Missed { start: Offset(10), end: Offset(15) };
-    assert_eq!(fixture.positions((3, 15), 15), Step::Continue);
-    assert_eq!(fixture.positions((3, 15), 15), Step::Commit(vec![missed]));
+    assert_eq!(fixture.positions(3, 15, 15), Step::Continue);
+    assert_eq!(fixture.positions(3, 15, 15), Step::Commit(vec![missed]));
 }
 
 #[test]

@@ -166,7 +166,7 @@ async fn plan_starts(
     let links = links.collect::<Result<BTreeMap<_, _>, Failure>>()?;
     let inspecting = names
         .iter()
-        .map(|name| inspect(&source, (&located, &links), name, request.from_ms, sources.bytes_max));
+        .map(|name| inspect(&source, &located, &links, name, request.from_ms, sources.bytes_max));
     let mut edits = Vec::new();
     for (name, inspected) in names.iter().zip(join_all(inspecting).await) {
         let Inspection { topic_id, settings, partitions, warnings } = match inspected {
