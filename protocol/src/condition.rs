@@ -7,6 +7,7 @@ use std::fmt;
 
 use crate::acl::Resource;
 use crate::codec::{NEVER, Text, coded, message, variants};
+use crate::mirror::HaltReason;
 use crate::vocabulary::{Offset, PartitionIndex};
 
 variants! {
@@ -52,6 +53,12 @@ variants! {
         31 => BackupHeldBack { topic: String, partition: PartitionIndex, other_count: u64, late_ms: i64, deleted_by: u64 },
         /// This partition has lost uploaded records. The backup with this number is the last one before that.
         32 => LostRecordsInBackup { topic: String, partition: PartitionIndex, number: u64 },
+        /// This mirror has halted by itself, and so have `other_count` more. Only the controller reports it.
+        40 => MirrorHalted { topic: String, reason: HaltReason, other_count: u64 },
+        /// The source of this promoted mirror has records after the cut. Only the controller reports it.
+        41 => MirrorSplit { topic: String, other_count: u64 },
+        /// The offsets that were copied from this source are too old. Only the controller reports it.
+        42 => MirrorOffsetsOld { source: String, age_ms: i64 },
     }
 }
 
@@ -158,6 +165,8 @@ impl Condition {
             | Self::NotBackedUp { topic, .. }
             | Self::BackupHeldBack { topic, .. }
             | Self::LostRecordsInBackup { topic, .. }
+            | Self::MirrorHalted { topic, .. }
+            | Self::MirrorSplit { topic, .. }
             | Self::BucketDamage { topic, .. } => Resource::topic(topic),
             Self::DiskFault { .. }
             | Self::SetAside { .. }
@@ -176,6 +185,7 @@ impl Condition {
             | Self::LookupFailure { .. }
             | Self::BudgetNearlyFull { .. }
             | Self::MemoryOvercommitted { .. }
+            | Self::MirrorOffsetsOld { .. }
             | Self::Other => Resource::CLUSTER,
         }
     }
@@ -304,6 +314,26 @@ impl fmt::Display for Condition {
                     "; before undo.retention.ms has passed, run `varve cluster restore --topic {topic} --backup {number} --as NAME`"
                 )
             }
+            Self::MirrorHalted { topic, reason, other_count } => {
+                write!(f, "reports that the mirror {topic} has halted, because {reason}")?;
+                if *other_count > 0 {
+                    write!(f, ", and {other_count} more")?;
+                }
+                f.write_str("; `varve mirror status` names the remedy")
+            }
+            Self::MirrorSplit { topic, other_count } => {
+                write!(f, "reports that the source has records after the cut of topic {topic}")?;
+                if *other_count > 0 {
+                    write!(f, " and {other_count} more")?;
+                }
+                f.write_str("; `varve mirror status` names their offsets")
+            }
+            Self::MirrorOffsetsOld { source, age_ms } => write!(
+                f,
+                "has copied no offsets of groups from source {source} for {} min; `varve mirror \
+                 status` shows why",
+                age_ms / 60_000
+            ),
             Self::HiddenBucketDamage => f.write_str(
                 "has found that the bucket lacks offsets of a topic that you may not describe",
             ),

@@ -8,6 +8,7 @@ use std::fmt;
 
 use crate::acl::Acl;
 use crate::codec::{Float64, NEVER, Prefixed, message, variants};
+use crate::mirror::MirrorChange;
 use crate::quota::{QuotaEntity, QuotaKey};
 use crate::vocabulary::{BrokerId, Offset, TimestampMs, TopicId};
 
@@ -33,6 +34,7 @@ variants! {
         3 => ChangeAcls { acls: Vec<Acl>, are_created: bool },
         4 => ChangeQuotas { changes: Vec<QuotaChange> },
         5 => ChangeOffsets { changes: OffsetChanges },
+        6 => ChangeMirrors { change: MirrorChange, source: String, topics: Vec<String> },
     }
 
     /// What has changed the offsets of a group.
@@ -81,6 +83,8 @@ variants! {
         8 => Superseded,
         /// The history has only some of the old offsets.
         20 => TooLarge,
+        /// Only another operation on the mirror can take it back.
+        21 => Mirror,
     }
 }
 
@@ -317,6 +321,7 @@ impl fmt::Display for DropReason {
             Self::Damaged => write!(f, "its records were damaged"),
             Self::Superseded => write!(f, "its records were destroyed with later ones"),
             Self::TooLarge => write!(f, "it changed more offsets than the history can store"),
+            Self::Mirror => write!(f, "operations on mirrors have no undo"),
             Self::Other => write!(f, "it was dropped"),
         }
     }

@@ -32,7 +32,7 @@ pub struct Assignment {
     pub remote: RemoteLog,
     /// Clients cannot read below this offset. The log keeps those records, so that they can return.
     pub hidden_end: Offset,
-    /// If it is set, the leader appends only the batches of another cluster.
+    /// If it is set, the leader appends only the batches of another cluster, until a promotion.
     pub mirror: Option<MirrorState>,
     /// The replicas on sick brokers. They join the ISR only while it is too small without them.
     pub ejected: Vec<BrokerId>,

@@ -34,6 +34,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::mirror::{MirrorCut, MirrorState};
 use varve_protocol::vocabulary::{
     Acks, BrokerEpoch, BrokerId, Disposal, LeaderEpoch, LogPart, MonotonicMs, Offset, Proof,
     Retention, SetAsideReason, Tiering,
@@ -72,6 +73,8 @@ pub struct Replica {
     newest_epoch: LeaderEpoch,
     /// Invariant: present exactly while the log has an unreadable range.
     repair: Option<Repair>,
+    /// See [`RoleView::own_cut`]. Valid while it leads.
+    own_cut: Offset,
     sent: Sent,
 }
 
@@ -138,6 +141,7 @@ impl Replica {
             was_in_sync: false,
             newest_epoch: newest_epoch(log),
             repair: facts.has_unreadable_range.then(Repair::default),
+            own_cut: Offset(0),
             sent: Sent::default(),
         };
         replica.update_last_stable(&facts, log);
@@ -220,6 +224,12 @@ impl Replica {
                 (high_watermark, if may_delete { delete } else { Retention::Keep })
             }
         };
+        // The source of a mirror may have turned compaction off before it took the later records.
+        let mirror = self.assignment.mirror.filter(|mirror| mirror.cut.is_none());
+        let limit = match mirror.filter(|_| self.settings.is_compacted) {
+            Some(mirror) => limit.min(mirror.policy_end),
+            None => limit,
+        };
         apply_or_retry(LogChange::SetCleanup { high_watermark, limit, retention }, cx);
 
         // Tombstones stay until every replica has applied them, and the copy in the bucket has them.
@@ -255,8 +265,8 @@ impl Replica {
         {
             return Err(AppendRejection::NotLeader);
         }
-        if self.assignment.mirror.is_some() {
-            return Err(AppendRejection::Mirror);
+        if let Some(mirror) = &self.assignment.mirror {
+            self.check_promotion(mirror, request)?;
         }
         let waits_for_commit = match request.acks {
             Acks::All => true,
@@ -298,7 +308,7 @@ impl Replica {
         mirrored: &Mirrored,
         cx: &mut Context<'_>,
     ) -> Result<(), ReplicateError> {
-        let is_following = self.assignment.mirror.is_some_and(|mirror| mirror.halt.is_none());
+        let is_following = self.assignment.mirror.is_some_and(|mirror| mirror.is_following());
         let leader = self
             .leader_of(mirrored.epoch)
             .filter(|leader| is_following && leader.positions().log_end == mirrored.offset)
@@ -502,8 +512,17 @@ impl Replica {
     #[must_use]
     pub fn view(&self) -> RoleView {
         let Assignment {
-            leader, leader_epoch, partition_epoch, remote, hidden_end, mirror, ..
+            leader,
+            leader_epoch,
+            partition_epoch,
+            remote,
+            hidden_end,
+            mut mirror,
+            ..
         } = self.assignment;
+        if let Some(cut) = mirror.as_mut().and_then(|mirror| mirror.cut.as_mut()) {
+            cut.offset.take_if(|offset| self.leader().is_some() && *offset != self.own_cut);
+        }
         let isr = match self.leader().map(LeaderReplica::isr) {
             Some(isr) => {
                 self.assignment.brokers().filter(|id| isr.members().contains(id)).collect()
@@ -526,7 +545,26 @@ impl Replica {
             pointer: remote,
             hidden_end,
             mirror,
+            own_cut: self.own_cut,
         }
+    }
+
+    /// A promoted partition takes records once the metadata has its cut, and no transaction of the source is open.
+    fn check_promotion(
+        &self,
+        mirror: &MirrorState,
+        request: AppendRequest,
+    ) -> Result<(), AppendRejection> {
+        if sabotage::is_on(Sabotage::WriteToMirror) {
+            return Ok(());
+        }
+        let cut = mirror.cut.ok_or(AppendRejection::Mirror)?;
+        let is_stable = self.positions().last_stable >= self.own_cut
+            || sabotage::is_on(Sabotage::KeepSourceTransactions);
+        // Of the markers, only those that abort the source's transactions name a leader epoch.
+        let is_abort = !request.is_from_client && request.epoch.is_some();
+        let is_admitted = is_abort || (cut.offset == Some(self.own_cut) && is_stable);
+        is_admitted.then_some(()).ok_or(AppendRejection::Promoting)
     }
 
     /// The new log start, once no later leader can return the deleted records. `None` until then.
@@ -972,7 +1010,8 @@ impl Replica {
                 self.leader().is_none() && before.replicas.len() <= 1 && !self.is_replicated();
             self.role = Role::Loading { positions, uploaded_end };
             // A mirror copies lost records again.
-            let is_original = self.assignment.mirror.is_none();
+            let is_original =
+                self.assignment.mirror.is_none_or(|mirror| mirror.cut_offset().is_some());
             if starts_alone && is_original && !lacks_uploaded(cx.log, &self.assignment.remote) {
                 // No other replica has what the start has cut. On a full disk, the log continues at the cut.
                 let _ = cx.log.apply(LogChange::SkipLostOffsets(leader_epoch));
@@ -1024,6 +1063,9 @@ impl Replica {
         cx.log
             .apply(LogChange::BeginEpoch(self.assignment.leader_epoch))
             .expect("it changes only memory");
+        if let Some(cut) = self.assignment.mirror.and_then(|mirror| mirror.cut) {
+            self.own_cut = find_cut(cut, &cx.log.epochs(), self.positions());
+        }
         cx.actions.push(Action::PublishRole);
     }
 
@@ -1453,6 +1495,15 @@ fn is_uploaded(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
 /// set aside until the broker has found them there.
 fn has_uploaded_records(facts: &LogFacts, remote: &RemoteLog) -> bool {
     facts.start.max(remote.log_start) < facts.end.min(remote.end)
+}
+
+/// Where the records of the source end in the log of a new leader. A former leader can have committed
+/// another cut, if it has not replicated a record after that.
+fn find_cut(cut: MirrorCut, epochs: &[(LeaderEpoch, Offset)], positions: &Positions) -> Offset {
+    let first_own = epochs.iter().find(|(epoch, _)| *epoch >= cut.epoch);
+    let found = first_own.map_or(positions.log_end, |(_, start)| *start);
+    // Without records of the source, the log no longer shows where they have ended.
+    cut.offset.filter(|_| found <= positions.log_start).map_or(found, |known| known.min(found))
 }
 
 fn newest_epoch(log: &dyn ReplicaLog) -> LeaderEpoch {

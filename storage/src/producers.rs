@@ -393,6 +393,11 @@ impl ProducerStates {
         Ok(())
     }
 
+    /// Whether the producer of a batch has an open transaction.
+    pub(crate) fn has_open_transaction(&self, header: &BatchHeader) -> bool {
+        self.producers.get(header.producer_id.0).is_some_and(|entry| entry.open_transaction >= 0)
+    }
+
     /// Whether a stored batch only continues what its producer was doing. A corrupt header of such a
     /// batch cannot begin or end a transaction.
     pub(crate) fn is_expected(&self, header: &BatchHeader) -> bool {

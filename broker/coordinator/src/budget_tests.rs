@@ -259,6 +259,7 @@ fn commit(step: &Step, partitions: &[i32]) -> Commit {
         offset: Offset(1),
         leader_epoch: -1,
         metadata: String::new(),
+        mirror_epoch: None,
     });
     Commit {
         owner: Owner::parse(step.user),

@@ -43,6 +43,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         bucket: _,
         session_timeout_ms: _,
         history: _,
+        mirror_rules: _,
     } = new;
     diff_brokers(&old.brokers, brokers, &mut delta);
     diff_topics(&old.topics, topics, &mut delta);
@@ -100,7 +101,9 @@ fn diff_topics(
             delta.topics_created.insert(topic.id);
         }
         if before.is_some_and(|before| {
-            before.configs != topic.configs || before.former_retentions != topic.former_retentions
+            before.configs != topic.configs
+                || before.source != topic.source
+                || before.former_retentions != topic.former_retentions
         }) {
             delta.topic_configs_changed.insert(topic.id);
         }

@@ -9,10 +9,11 @@ use varve_protocol::history::{
     QuotaChange, SettingChange, SettingsTarget,
 };
 use varve_protocol::messages::describe_events::{Subject, Transition};
-use varve_protocol::mirror::MirrorState;
+use varve_protocol::mirror::{HaltReason, MirrorState};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 
 use crate::image::MetadataImage;
+use crate::record::MirrorRuleRecord;
 use crate::record::{
     BrokerChangeRecord, CauseRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord,
     RemoteLogRecord, TrimRecord,
@@ -268,15 +269,11 @@ impl EntryEvents {
                     partition_change(old, change)
                 });
             }
-            MetadataRecord::MirrorSource(mirror) => {
-                let subject = Subject::Topic { name: name(mirror.topic_id)? };
-                self.push(EventKind::Topic, transition, subject, || {
-                    match (&mirror.source.name, mirror.source.bytes_per_second_max) {
-                        (source, 0) => format!("mirrors source {source}"),
-                        (source, rate) => {
-                            format!("mirrors source {source} at up to {rate} bytes/s")
-                        }
-                    }
+            MetadataRecord::MirrorRule(MirrorRuleRecord { rule, is_present }) => {
+                let verb = if *is_present { "added" } else { "removed" };
+                let pattern = rule.pattern.escape_debug();
+                self.push(EventKind::Topic, transition, Subject::Cluster, || {
+                    format!("rule {verb}: mirror {pattern} of source {}", rule.source)
                 });
             }
             MetadataRecord::MirrorState(mirror) => {
@@ -332,6 +329,8 @@ impl EntryEvents {
             | MetadataRecord::Release(_)
             | MetadataRecord::History(_)
             | MetadataRecord::Erasure(_)
+            | MetadataRecord::MirrorSource(_)
+            | MetadataRecord::MirrorAcl(_)
             | MetadataRecord::TopicsCreated(_) => {}
         }
         Some(())
@@ -409,6 +408,14 @@ fn describe_action(action: &Action, items_max: usize) -> (EventKind, Subject, St
             let subject = Subject::Group { name: changes.group.clone() };
             (EventKind::Group, subject, describe_offsets(changes, items_max))
         }
+        Action::ChangeMirrors { change, source, topics } => match &topics[..] {
+            [name] => (EventKind::Topic, topic(name), format!("mirror of {source} {change}")),
+            // The reader may not be allowed to describe them.
+            _ => {
+                let text = format!("{} mirrors of {source} {change}", topics.len());
+                (EventKind::Topic, Subject::Cluster, text)
+            }
+        },
         Action::Other => (EventKind::Config, Subject::Other, String::new()),
     }
 }
@@ -458,18 +465,21 @@ fn transition(record: &MetadataRecord, image: &MetadataImage) -> Option<Transiti
     }
 }
 
-/// Does not name ACLs, users or roles, because events need another right than these do. The audit
-/// log has the names.
-/// `None` for the routine changes of a mirror.
+/// `None` for the routine changes of a mirror, and for those of an operation.
 fn mirror_change(old: &MirrorState, new: &MirrorState) -> Option<String> {
-    match (old.halt, new.halt) {
-        (None, Some(reason)) => Some(format!("mirror halted: {reason}")),
-        (Some(_), None) => Some("mirror resumed".to_owned()),
-        _ => (new.start > old.start)
-            .then(|| format!("mirror missed offsets {} to {}", new.missed_start, new.start.0 - 1)),
+    let strays = |state: &MirrorState| state.cut?.strays();
+    if let (None, Some(reason)) = (old.halt, new.halt) {
+        return (reason != HaltReason::Paused).then(|| format!("mirror halted: {reason}"));
     }
+    if let (None, Some(strays)) = (strays(old), strays(new)) {
+        return Some(format!("the source has records after the cut, from offset {}", strays.start));
+    }
+    (new.start > old.start && new.missed_start < new.start)
+        .then(|| format!("mirror missed offsets {} to {}", new.missed_start, new.start.0 - 1))
 }
 
+/// Does not name ACLs, users or roles, because events need another right than these do. The audit
+/// log has the names.
 fn security_change(record: &MetadataRecord) -> String {
     match record {
         MetadataRecord::Acl(change) if change.is_present => "ACL created".to_owned(),

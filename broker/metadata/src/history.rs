@@ -262,12 +262,12 @@ impl TopicImage {
     /// undo can bring back. A mirror deletes only what its source has deleted.
     #[must_use]
     pub fn log_configs(&self, layers: &ConfigLayers<'_>) -> Cow<'_, ConfigMap> {
-        if self.former_retentions.is_empty() && self.source.is_none() {
+        if self.former_retentions.is_empty() && !self.is_mirror() {
             return Cow::Borrowed(&self.configs);
         }
-        let current = match self.source {
-            Some(_) => RetentionLimits { ms: -1, bytes: -1 },
-            None => layers.topic_values(&self.configs).retention_limits(),
+        let current = match self.is_mirror() {
+            true => RetentionLimits { ms: -1, bytes: -1 },
+            false => layers.topic_values(&self.configs).retention_limits(),
         };
         let formers = self.former_retentions.iter();
         let longest = formers.fold(current, |longest, former| longest.union(former.limits));

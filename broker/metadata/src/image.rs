@@ -13,6 +13,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use varve_protocol::history::OperationId;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::mirror::{MirrorRule, MirrorSource};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TopicId, TopicIdPartition};
 use varve_replication::{AckRule, Assignment};
@@ -68,6 +69,7 @@ pub struct MetadataImage {
     pub(crate) bucket: BucketRecord,
     pub(crate) session_timeout_ms: Option<i64>,
     pub(crate) history: History,
+    pub(crate) mirror_rules: Arc<BTreeSet<MirrorRule>>,
 }
 
 /// The last block of producer ids that a broker was given.
@@ -342,6 +344,28 @@ impl MetadataImage {
             true => Err(AlterError::NoRoom),
             false => Ok(()),
         }
+    }
+
+    /// The rules that start mirrors of future topics, ordered by source.
+    pub fn mirror_rules(&self) -> impl Iterator<Item = &MirrorRule> {
+        self.mirror_rules.iter()
+    }
+
+    /// The topics that follow the source with this name, or have followed it until their promotion.
+    pub fn mirrors_of<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = (&'a Arc<TopicImage>, &'a MirrorSource)> {
+        self.topics().filter_map(move |topic| {
+            Some((topic, topic.source.as_deref().filter(|source| source.name == name)?))
+        })
+    }
+
+    /// The names of the sources that a topic or a rule refers to.
+    #[must_use]
+    pub fn mirror_sources(&self) -> BTreeSet<&str> {
+        let of_topics = self.topics().filter_map(|topic| Some(&*topic.source.as_ref()?.name));
+        of_topics.chain(self.mirror_rules().map(|rule| &*rule.source)).collect()
     }
 
     /// The size of the settings of all deleted topics. It does not count for [`Self::check_setting_room`].

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use varve_protocol::acl::{
     ADMINISTRATORS, ANY_USER, Acl, Operation, Permission, ROLE_PREFIX, Resource, ResourceType,
     USER_PREFIX, WILDCARD,
@@ -19,6 +20,8 @@ use crate::acls::Acls;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SecurityImage {
     pub acls: Arc<Acls>,
+    /// Those of `acls` that follow their originals in a source of mirrors, with its name.
+    pub copied_acls: OrdMap<Acl, String>,
     /// By name. Invariant: each has a credential.
     pub users: Arc<BTreeMap<String, Arc<User>>>,
     /// The roles of each user, without prefixes. Invariant: no set is empty.

@@ -10,9 +10,9 @@ use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
     AclRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord,
     ConfigTarget, FormerRetentionRecord, HideTopicRecord, HistoryRecord, LostDirectoriesRecord,
-    MetadataRecord, MirrorSourceRecord, MirrorStateRecord, PartitionRecord, ProducerIdBlockRecord,
-    QuotaRecord, RemoteLogRecord, RoleMemberRecord, SecretRecord, SessionTimeoutRecord,
-    TopicRecord, TopicsCreatedRecord, TrimRecord,
+    MetadataRecord, MirrorAclRecord, MirrorRuleRecord, MirrorSourceRecord, MirrorStateRecord,
+    PartitionRecord, ProducerIdBlockRecord, QuotaRecord, RemoteLogRecord, RoleMemberRecord,
+    SecretRecord, SessionTimeoutRecord, TopicRecord, TopicsCreatedRecord, TrimRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::history::FormerRetention;
@@ -41,6 +41,7 @@ impl MetadataImage {
             bucket,
             session_timeout_ms,
             history,
+            mirror_rules,
             // They follow from the topics.
             ids_by_name: _,
             ids_by_folded_name: _,
@@ -90,6 +91,8 @@ impl MetadataImage {
             session_timeout_ms.map(|timeout_ms| SessionTimeoutRecord { timeout_ms }.into()),
         );
         records.extend(group_settings.records().map(MetadataRecord::from));
+        let rule = |rule| MirrorRuleRecord { rule, is_present: true }.into();
+        records.extend(mirror_rules.iter().cloned().map(rule));
         records.extend(history.iter().map(|operation| AdminOperation::clone(operation).into()));
         records.extend(history.erasures().cloned().map(MetadataRecord::from));
         let counters = HistoryRecord {
@@ -131,7 +134,7 @@ fn config_records(
 }
 
 fn push_security_records(security: &SecurityImage, records: &mut Vec<MetadataRecord>) {
-    let SecurityImage { acls, users, roles, quotas, secret } = security;
+    let SecurityImage { acls, copied_acls, users, roles, quotas, secret } = security;
     if !secret.expose().is_empty() {
         records.push(SecretRecord { secret: secret.clone() }.into());
     }
@@ -141,6 +144,9 @@ fn push_security_records(security: &SecurityImage, records: &mut Vec<MetadataRec
         records.extend(roles.iter().cloned().map(member));
     }
     records.extend(acls.iter().map(|acl| AclRecord { acl: acl.clone(), is_present: true }.into()));
+    for (acl, source) in copied_acls {
+        records.push(MirrorAclRecord { source: source.clone(), acl: acl.clone() }.into());
+    }
     for ((key, entity), value) in quotas.iter() {
         records.push(QuotaRecord { entity: entity.clone(), key: *key, value: *value }.into());
     }
@@ -159,8 +165,9 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
     } = topic;
     let record = TopicRecord { id: *id, name: name.to_string(), is_internal: *is_internal };
     records.push(record.into());
-    let source = source.as_deref().cloned();
-    records.extend(source.map(|source| MirrorSourceRecord { topic_id: *id, source }.into()));
+    if let Some(source) = source.as_deref() {
+        records.push(MirrorSourceRecord { topic_id: *id, source: Some(source.clone()) }.into());
+    }
     for (name, partition) in topic.topic_id_partitions().zip(partitions) {
         let PartitionImage {
             replicas,

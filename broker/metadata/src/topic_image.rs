@@ -30,7 +30,7 @@ pub struct TopicImage {
     pub deleted_by: Option<OperationId>,
     /// For each operation that has shortened its retention and can be undone, oldest first.
     pub former_retentions: Vec<FormerRetention>,
-    /// What it follows, if it is a mirror.
+    /// What it follows, if it is a mirror. A promoted topic keeps it until a user forgets it.
     pub source: Option<Arc<MirrorSource>>,
 }
 
@@ -56,6 +56,18 @@ impl TopicImage {
         let topic_id = self.id;
         (0..self.partition_count())
             .map(move |index| TopicIdPartition { topic_id, partition: PartitionIndex(index) })
+    }
+
+    /// Whether only its source changes it.
+    #[must_use]
+    pub fn is_mirror(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.promotion.is_none())
+    }
+
+    /// The partitions that have the state of a mirror.
+    pub fn mirror_states(&self) -> impl Iterator<Item = (TopicIdPartition, MirrorState)> {
+        let partitions = self.topic_id_partitions().zip(&self.partitions);
+        partitions.filter_map(|(name, partition)| Some((name, partition.mirror?)))
     }
 
     /// Whether its older records go to the bucket.
@@ -118,7 +130,7 @@ pub struct PartitionImage {
     pub remote: RemoteLog,
     /// The records that it hides for operations that can be undone. Invariant: ordered by operation.
     pub trims: Vec<Trim>,
-    /// Invariant: set exactly if the topic has a source.
+    /// Invariant: set exactly if the topic has a source, and had the partition before any promotion.
     pub mirror: Option<MirrorState>,
 }
 

@@ -12,7 +12,7 @@ use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicId};
 
 use crate::batches::OFFSET_MAX;
 use crate::partition::Leader;
-use crate::settings::choose_settings;
+use crate::settings::{UNCLEAN_ELECTIONS, choose_settings};
 use crate::source::{Failure, FetchLimits, Link, Located, Position, Source, checked};
 
 /// A topic that can be mirrored.
@@ -104,7 +104,7 @@ pub async fn inspect(
     let batch_bytes_max = value("max.message.bytes").and_then(|text| text.parse().ok());
     let warnings = [
         (topic.id == TopicId::ZERO).then_some(Risk::NoTopicId),
-        (value("unclean.leader.election.enable") == Some("true")).then_some(Risk::UncleanElections),
+        (value(UNCLEAN_ELECTIONS) == Some("true")).then_some(Risk::UncleanElections),
         batch_bytes_max.filter(|bytes| *bytes >= response_bytes_max).map(Risk::LargeBatches),
     ];
     let warnings = warnings.into_iter().flatten().collect();

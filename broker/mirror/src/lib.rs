@@ -2,28 +2,52 @@
 //! offsets. docs/internals/mirrors.md explains the design.
 //!
 //! - [`PartitionMirror`] decides what the leader of a partition does next. `batches` converts what
-//!   it has fetched. [`Lag`] and [`Pace`] measure and limit it. These do no I/O.
+//!   it has fetched. [`Lag`] and [`Pace`] measure and limit it. [`Awaited`] decides when the offsets of
+//!   groups are stored, [`choose_settings`] and [`choose_acls`] what else is copied. These do no I/O.
 //! - [`Source`] sends the requests to the other cluster, and treats its responses as hostile.
-//! - [`inspect`] finds out what would go wrong before a start. `settings` chooses what it copies.
+//! - [`inspect`] finds out what would go wrong before a start.
+//! - [`Promote`] and [`fail_over`] make mirrors writable. They are clients of the clusters.
 //! - [`verify`] compares both sides as a consumer sees them.
 //!
 //! The crate knows neither replicas nor the controller. `varve-server` connects it to them.
 #![forbid(unsafe_code)]
 
+mod acls;
+mod awaited;
 mod batches;
+mod failover;
+mod fence;
+mod groups;
 mod inspect;
 mod lag;
+mod obstacle;
 mod pace;
 mod partition;
+mod promote;
 mod settings;
 mod source;
+mod strays;
 #[cfg(test)]
 mod test_batches;
 mod verify;
 
+pub use acls::{AclTopics, choose_acls};
+pub use awaited::{Awaited, Wait};
+pub use failover::{AbortedAtCut, aborted_at_cut, fail_over};
+pub use fence::{Fence, unfence};
+pub use groups::{GroupFilter, GroupOffsets, compile_pattern};
 pub use inspect::{Inspection, Risk, inspect};
 pub use lag::Lag;
+pub use obstacle::Obstacle;
 pub use pace::Pace;
 pub use partition::{Leader, Local, PartitionMirror, Phase, Step};
-pub use source::{Failure, FetchLimits, Link, Located, Position, Source, SourceSettings};
-pub use verify::{Bounds, Comparison, Difference, Page, RemoteSide, Side, Verdict, verify};
+pub use promote::{Note, Promote, PromoteError, Stage};
+pub use settings::{choose_settings, is_compacted};
+pub use source::{
+    Edge, Failure, FetchLimits, Link, Located, LocatedTopic, Position, Settings, Source,
+    SourceSettings,
+};
+pub use strays::{Scan, scan_for_strays};
+pub use verify::{
+    Bounds, Comparison, Difference, Page, RemoteSide, Side, Verdict, verify, verify_metadata,
+};

@@ -10,6 +10,7 @@ use varve_protocol::messages::fetch::PartitionData;
 use varve_protocol::mirror::{HaltReason, MirrorReport, MirrorSource, MirrorState};
 use varve_protocol::records::{BatchError, Batches, DecompressLimits, RecordBatch};
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, PartitionIndex, TopicId};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::batches::{BatchFault, OFFSET_MAX, contradicts, convert};
 use crate::source::{Failure, Located};
@@ -113,7 +114,8 @@ impl PartitionMirror {
             }
             Err(failure) => return Step::Retry(failure),
         };
-        if !local.source.may_be_topic(topic.id) {
+        if !local.source.may_be_topic(topic.id) && !sabotage::is_on(Sabotage::FollowRecreatedTopic)
+        {
             return Step::Halt(HaltReason::TopicRecreated, None);
         }
         let leader = usize::try_from(local.partition.0).ok().and_then(|at| topic.leaders.get(at));
@@ -121,10 +123,13 @@ impl PartitionMirror {
             let missing = Failure::Rejected(ErrorCode::UnknownTopicOrPartition);
             return self.doubt(HaltReason::TopicRecreated, missing, now);
         };
+        if leader.broker < 0 && sabotage::is_on(Sabotage::HaltWithoutLeader) {
+            return Step::Halt(HaltReason::Diverged, None);
+        }
         if leader.broker < 0 {
             return Step::Retry(Failure::Rejected(ErrorCode::LeaderNotAvailable));
         }
-        if (0..local.state.source_epoch.0).contains(&leader.epoch.0) {
+        if (0..local.state.source_epoch.0).contains(&leader.epoch.0) && is_checked() {
             return self.doubt(HaltReason::Diverged, Failure::OlderEpoch(leader.epoch), now);
         }
         self.doubted_since = None;
@@ -157,6 +162,7 @@ impl PartitionMirror {
         let Phase::Checking(leader) = self.phase else { return Step::Continue };
         if let Some(wanted) = Self::epoch_to_check(local)
             && epoch_end.is_none_or(|(epoch, end)| epoch != wanted || end < local.log_end)
+            && is_checked()
         {
             return Step::Halt(HaltReason::Diverged, None);
         }
@@ -211,8 +217,8 @@ impl PartitionMirror {
             }
             (Phase::Comparing(leader), Some(own)) => {
                 match contradicts(records.clone(), own, limits) {
-                    Ok(true) => return Step::Halt(HaltReason::Diverged, None),
-                    Ok(false) => self.phase = Phase::Following(leader),
+                    Ok(true) if is_checked() => return Step::Halt(HaltReason::Diverged, None),
+                    Ok(_) => self.phase = Phase::Following(leader),
                     Err(error) => return on_fault(error.into()),
                 }
             }
@@ -235,7 +241,8 @@ impl PartitionMirror {
         if let Some(epoch) = converted.source_epoch.filter(|epoch| *epoch > source_epoch) {
             reports.push(MirrorReport::SourceEpoch { epoch });
         }
-        if converted.has_gap && (local.log_end < verified_end || converted.end > gaps_end) {
+        let has_gap = converted.has_gap && !sabotage::is_on(Sabotage::TrustGaps);
+        if has_gap && (local.log_end < verified_end || converted.end > gaps_end) {
             // One report covers all that the source has now.
             let end = converted.end.max(Offset(data.high_watermark));
             reports.push(MirrorReport::Gaps { start: local.log_end, end });
@@ -250,8 +257,8 @@ impl PartitionMirror {
         data: &PartitionData,
         high_watermark: Offset,
     ) -> Option<Offset> {
-        let is_checked = matches!(self.phase, Phase::Following(_)) && data.error_code == 0;
-        if !is_checked || data.log_start_offset > data.high_watermark {
+        let is_following = matches!(self.phase, Phase::Following(_)) && data.error_code == 0;
+        if !is_following || data.log_start_offset > data.high_watermark {
             return None;
         }
         let start = self.confirm_start(Offset(data.log_start_offset)).min(high_watermark);
@@ -269,6 +276,13 @@ impl PartitionMirror {
             false => Step::Retry(failure),
         }
     }
+}
+
+/// Whether epochs and records are compared. Only deliberate bugs turn that off.
+fn is_checked() -> bool {
+    ![Sabotage::FollowDivergedSource, Sabotage::FollowRecreatedTopic]
+        .into_iter()
+        .any(sabotage::is_on)
 }
 
 fn on_fault(fault: BatchFault) -> Step {

@@ -1,37 +1,38 @@
-//! The settings that a new mirror takes from its source. Replicas, durability and tiering stay local.
+//! The settings that a mirror takes from its source.
 
-use std::collections::BTreeMap;
+use varve_protocol::mirror::mirrored_settings;
+
+use crate::fence::{FENCE_BYTES, MESSAGE_BYTES, READ_ONLY};
+use crate::source::Settings;
 
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const TIMESTAMP_LIMITS: [&str; 2] =
     ["message.timestamp.before.max.ms", "message.timestamp.after.max.ms"];
 /// Kafka before 3.6 has this instead of [`TIMESTAMP_LIMITS`].
 const TIMESTAMP_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
-const COPIED: [&str; 12] = [
-    CLEANUP_POLICY,
-    "compression.type",
-    "delete.retention.ms",
-    "max.compaction.lag.ms",
-    "max.message.bytes",
-    "message.timestamp.type",
-    "min.cleanable.dirty.ratio",
-    "min.compaction.lag.ms",
-    "retention.bytes",
-    "retention.ms",
-    "segment.bytes",
-    "segment.ms",
-];
+pub(crate) const UNCLEAN_ELECTIONS: &str = "unclean.leader.election.enable";
 
-/// Chooses from the effective settings of a topic, which include the defaults of its cluster.
-pub(crate) fn choose_settings(effective: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let copied = COPIED.map(|name| (name, effective.get(name)));
-    let limits = TIMESTAMP_LIMITS
-        .map(|name| (name, effective.get(name).or(effective.get(TIMESTAMP_DIFFERENCE))));
-    let found = copied.into_iter().chain(limits);
-    found.filter_map(|(name, value)| Some((name.to_owned(), value?.clone()))).collect()
+/// All that this crate reads of a topic.
+pub(crate) fn requested_keys() -> Vec<String> {
+    let others = [TIMESTAMP_DIFFERENCE, UNCLEAN_ELECTIONS, READ_ONLY];
+    mirrored_settings().chain(others).map(str::to_owned).collect()
 }
 
-pub(crate) fn is_compacted(effective: &BTreeMap<String, String>) -> bool {
+/// Chooses from the effective settings of a topic, which include the defaults of its cluster. It
+/// leaves out the fence.
+#[must_use]
+pub fn choose_settings(effective: &Settings) -> Settings {
+    let choose = |name: &str| {
+        let former =
+            effective.get(TIMESTAMP_DIFFERENCE).filter(|_| TIMESTAMP_LIMITS.contains(&name));
+        let value = effective.get(name).or(former)?;
+        (name != MESSAGE_BYTES || value != FENCE_BYTES).then(|| (name.to_owned(), value.clone()))
+    };
+    mirrored_settings().filter_map(choose).collect()
+}
+
+#[must_use]
+pub fn is_compacted(effective: &Settings) -> bool {
     let policies = effective.get(CLEANUP_POLICY).into_iter().flat_map(|list| list.split(','));
     policies.map(str::trim).any(|policy| policy == "compact")
 }
@@ -41,12 +42,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_kafka_2_are_translated_or_dropped() {
+    fn keys_of_kafka_2_are_translated_and_the_fence_is_dropped() {
         let effective = [
             ("message.format.version", "2.1-IV2"),
             (TIMESTAMP_DIFFERENCE, "5"),
             ("min.insync.replicas", "3"),
             ("retention.ms", "7"),
+            (MESSAGE_BYTES, FENCE_BYTES),
         ];
         let effective = effective.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let chosen = choose_settings(&effective);

@@ -6,9 +6,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use varve_client::{
-    AdminError, BrokerConnection, Client, ConfigError, ConfigResource, ConnectError, RequestError,
+    AdminError, BrokerConnection, Client, ConfigError, ConnectError, IsolationLevel, OffsetSpec,
+    RequestError, TopicPartition,
 };
+use varve_protocol::acl::{Acl, AclFilter};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::describe_configs::DescribeConfigsResource;
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic, PartitionData};
 use varve_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsTopic};
 use varve_protocol::messages::metadata::{MetadataRequestTopic, MetadataResponseTopic};
@@ -16,19 +19,27 @@ use varve_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use varve_protocol::messages::{
-    FetchRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse,
-    OffsetForLeaderEpochRequest,
+    DescribeConfigsRequest, DescribeConfigsResponse, FetchRequest, ListOffsetsRequest,
+    MetadataRequest, MetadataResponse, OffsetForLeaderEpochRequest,
 };
+use varve_protocol::mirror::MirrorSource;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 pub use self::settings::SourceSettings;
-use crate::batches::BatchFault;
+use crate::batches::{BatchFault, OFFSET_MAX};
 use crate::partition::Leader;
+use crate::settings::requested_keys;
 
 /// The replica ID of a consumer.
 const CONSUMER: i32 = -1;
-/// The timestamp with which ListOffsets returns the first offset.
+/// The replica ID with which ListOffsets returns the log end.
+const DEBUGGING_REPLICA: i32 = -2;
+/// The timestamps with which ListOffsets returns the first offset and the end.
 const EARLIEST: i64 = -2;
+const LATEST: i64 = -1;
+const TOPIC_RESOURCE: i8 = 2;
+/// The topics in one DescribeConfigs request.
+const DESCRIBED_TOPICS_MAX: usize = 500;
 /// The last version of Fetch that has the names of topics.
 const FETCH_BY_NAME_VERSION_MAX: i16 = 12;
 
@@ -41,6 +52,8 @@ pub enum Failure {
     /// The client must connect again, to learn the ID of that cluster.
     #[error("the addresses of the source lead to another cluster")]
     OtherCluster,
+    #[error("the source has another topic with this name")]
+    OtherTopic,
     #[error("the source responds with {0}{advice}", advice = advice(*.0))]
     Rejected(ErrorCode),
     #[error("a response of the source is incomplete or invalid")]
@@ -100,6 +113,18 @@ pub struct FetchLimits {
     pub is_read_committed: bool,
 }
 
+/// A position in the log of a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Edge {
+    Start,
+    LastStable,
+    /// The end for a consumer can hide records that were acknowledged with `acks=1`.
+    LogEnd,
+}
+
+/// The effective settings of a topic, by their names.
+pub type Settings = BTreeMap<String, String>;
+
 /// A result for each partition of a request, in its order.
 type Results<T> = Result<Vec<Result<T, Failure>>, Failure>;
 
@@ -109,7 +134,8 @@ impl Source {
         Self { client }
     }
 
-    pub(crate) fn client(&self) -> &Client {
+    #[must_use]
+    pub fn client(&self) -> &Client {
         &self.client
     }
 
@@ -127,15 +153,58 @@ impl Source {
         Ok(Link { connection: self.client.connect_to_broker(broker).await? })
     }
 
-    /// The settings of a topic, including the defaults of its cluster.
-    /// The effective settings of a topic.
+    /// # Errors
+    /// The request fails.
+    pub async fn settings(&self, topic: &str) -> Result<Settings, Failure> {
+        self.settings_of(&[topic]).await?.remove(0)
+    }
+
+    /// The settings of topics that concern mirrors, including the defaults of their cluster.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub async fn settings_of(&self, topics: &[&str]) -> Results<Settings> {
+        let mut found = Vec::with_capacity(topics.len());
+        for part in topics.chunks(DESCRIBED_TOPICS_MAX) {
+            found
+                .extend(settings_in(self.client.request_any(&settings_request(part)).await?, part));
+        }
+        Ok(found)
+    }
+
+    /// The names of the topics that are not internal.
     ///
     /// # Errors
     /// The request fails.
-    pub async fn settings(&self, topic: &str) -> Result<BTreeMap<String, String>, Failure> {
-        let entries =
-            self.client.admin().describe_config(&ConfigResource::Topic(topic.to_owned())).await?;
-        Ok(entries.into_iter().filter_map(|entry| Some((entry.name, entry.value?))).collect())
+    pub async fn topics(&self) -> Result<Vec<String>, Failure> {
+        let listed = self.client.admin().list_topics().await?.into_iter();
+        Ok(listed.filter(|topic| !topic.is_internal).map(|topic| topic.name).collect())
+    }
+
+    /// # Errors
+    /// The request fails, also if the cluster has no authorizer.
+    pub async fn acls(&self) -> Result<Vec<Acl>, Failure> {
+        Ok(self.client.admin().describe_acls(&AclFilter::default()).await?)
+    }
+
+    /// The high watermarks or the first offsets of partitions. It leaves out those without a result.
+    ///
+    /// # Errors
+    /// No broker responds.
+    pub async fn offsets(
+        &self,
+        partitions: impl Iterator<Item = TopicPartition>,
+        spec: OffsetSpec,
+    ) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
+        let wanted: Vec<_> = partitions.map(|partition| (partition, spec)).collect();
+        if wanted.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let listed =
+            self.client.admin().list_offsets(&wanted, IsolationLevel::ReadUncommitted).await?;
+        let found =
+            listed.into_iter().filter_map(|(at, found)| Some((at, Offset(found.ok()?.offset))));
+        Ok(found.filter(|(_, offset)| (Offset(0)..OFFSET_MAX).contains(offset)).collect())
     }
 }
 
@@ -181,23 +250,43 @@ impl Link {
         Ok(in_order(wanted.iter().map(|(at, _)| (at.topic, at.partition.0)), found))
     }
 
-    /// The first offset of each partition.
+    /// Like [`Source::settings_of`].
     ///
     /// # Errors
+    /// A request fails.
+    pub async fn settings_of(&self, topics: &[&str]) -> Results<Settings> {
+        let mut found = Vec::with_capacity(topics.len());
+        for part in topics.chunks(DESCRIBED_TOPICS_MAX) {
+            let response = self.connection.request(&settings_request(part), i16::MAX).await?;
+            found.extend(settings_in(response, part));
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn connection(&self) -> &BrokerConnection {
+        &self.connection
+    }
+
+    /// # Errors
     /// The request fails.
-    pub async fn starts(&self, wanted: &[Position<'_>]) -> Results<Offset> {
+    pub async fn offsets(&self, wanted: &[Position<'_>], edge: Edge) -> Results<Offset> {
         let partitions = wanted.iter().map(|at| {
             let partition = ListOffsetsPartition {
                 partition_index: at.partition.0,
                 current_leader_epoch: at.leader.epoch.0,
-                timestamp: EARLIEST,
+                timestamp: if edge == Edge::Start { EARLIEST } else { LATEST },
             };
             (at.topic, partition)
         });
         let topic =
             |(name, partitions): (&str, _)| ListOffsetsTopic { name: name.to_owned(), partitions };
         let topics = by_topic(partitions).map(topic).collect();
-        let request = ListOffsetsRequest { replica_id: CONSUMER, topics, ..Default::default() };
+        let request = ListOffsetsRequest {
+            replica_id: if edge == Edge::LogEnd { DEBUGGING_REPLICA } else { CONSUMER },
+            isolation_level: (edge == Edge::LastStable).into(),
+            topics,
+            ..Default::default()
+        };
         let response = self.connection.request(&request, i16::MAX).await?;
         let found = response.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|start| {
@@ -266,6 +355,18 @@ impl Located {
     pub fn topic(&self, name: &str) -> Result<&LocatedTopic, Failure> {
         let found = self.topics.get(name).ok_or(Failure::Incomplete)?;
         found.as_ref().map_err(|code| Failure::Rejected(*code))
+    }
+
+    /// The topic that a mirror follows.
+    ///
+    /// # Errors
+    /// Also if this is another cluster, or another topic with the same name.
+    pub fn followed(&self, source: &MirrorSource) -> Result<&LocatedTopic, Failure> {
+        if self.cluster_id != source.cluster_id {
+            return Err(Failure::OtherCluster);
+        }
+        let topic = self.topic(&source.topic)?;
+        source.may_be_topic(topic.id).then_some(topic).ok_or(Failure::OtherTopic)
     }
 }
 
@@ -340,9 +441,43 @@ fn advice(code: ErrorCode) -> &'static str {
         ErrorCode::TopicAuthorizationFailed => {
             "; allow Read and DescribeConfigs on the topic there"
         }
-        ErrorCode::ClusterAuthorizationFailed => "; Kafka before 2.3 also needs ClusterAction",
+        ErrorCode::GroupAuthorizationFailed => "; allow Describe on the group there",
+        ErrorCode::ClusterAuthorizationFailed => {
+            "; allow Describe on the cluster there, and ClusterAction if it is Kafka before 2.3"
+        }
+        ErrorCode::SecurityDisabled => "; it has no ACLs",
         _ => "",
     }
+}
+
+fn settings_request(topics: &[&str]) -> DescribeConfigsRequest {
+    let resource = |name: &&str| DescribeConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: (*name).to_owned(),
+        configuration_keys: Some(requested_keys()),
+    };
+    DescribeConfigsRequest {
+        resources: topics.iter().map(resource).collect(),
+        ..Default::default()
+    }
+}
+
+fn settings_in(
+    response: DescribeConfigsResponse,
+    topics: &[&str],
+) -> Vec<Result<Settings, Failure>> {
+    let keys = requested_keys();
+    let found = response.results.into_iter().map(|result| {
+        let entries =
+            result.configs.into_value().into_iter().filter(|entry| keys.contains(&entry.name));
+        let settings = entries.filter_map(|entry| Some((entry.name, entry.value?))).collect();
+        (result.resource_name, checked(result.error_code, settings))
+    });
+    let found: BTreeMap<_, _> = found.collect();
+    topics
+        .iter()
+        .map(|name| found.get(*name).cloned().unwrap_or(Err(Failure::Incomplete)))
+        .collect()
 }
 
 fn metadata_request(topics: &[&str]) -> MetadataRequest {

@@ -5,6 +5,7 @@
 //! key must be on both.
 
 mod cursor;
+mod metadata;
 mod remote;
 
 use std::collections::BTreeMap;
@@ -18,8 +19,10 @@ use futures_util::future::BoxFuture;
 use varve_protocol::messages::fetch::AbortedTransaction;
 use varve_protocol::records::DecompressLimits;
 use varve_protocol::vocabulary::Offset;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use self::cursor::Cursor;
+pub use self::metadata::verify_metadata;
 pub use self::remote::RemoteSide;
 use crate::batches::ReadRecord;
 use crate::source::Failure;
@@ -60,6 +63,8 @@ pub struct Comparison {
     /// The keys in memory, about 64 bytes each. With more keys, both sides are read several times.
     pub keys_max: usize,
     pub limits: DecompressLimits,
+    /// For a promoted mirror. Both sides may have other records from here on.
+    pub cut: Option<Offset>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,22 +111,23 @@ async fn compare(
     mirror: &mut dyn Side,
     comparison: Comparison,
 ) -> Result<Verdict, Failure> {
-    let mut own = mirror.bounds().await?;
-    let theirs = source.bounds().await?;
+    let cut = comparison.cut.unwrap_or(Offset(i64::MAX));
+    let mut own = mirror.bounds().await?.below(cut);
+    let theirs = source.bounds().await?.below(cut);
     if theirs.high_watermark < own.high_watermark {
         return Ok(Verdict::Different(Difference::ShorterSource(theirs.high_watermark)));
     }
     for _ in 0..CATCH_UP_CHECKS_MAX {
         if own.high_watermark >= theirs.high_watermark {
             // A last stable offset that is read now has seen the markers of the source.
-            own = mirror.bounds().await?;
+            own = mirror.bounds().await?.below(cut);
             if own.last_stable.max(own.start) < theirs.last_stable {
                 return Ok(Verdict::Different(Difference::OpenTransaction(own.last_stable)));
             }
             break;
         }
         tokio::time::sleep(CATCH_UP_INTERVAL).await;
-        own = mirror.bounds().await?;
+        own = mirror.bounds().await?.below(cut);
     }
     let mut start = own.start.max(theirs.start);
     let end = own.last_stable.min(theirs.last_stable);
@@ -143,6 +149,14 @@ async fn compare(
     }
     let lag = theirs.last_stable.0.saturating_sub(end.0);
     Ok(Verdict::Equal { start: start.min(end), end, lag })
+}
+
+impl Bounds {
+    fn below(self, end: Offset) -> Self {
+        let [last_stable, high_watermark] =
+            [self.last_stable, self.high_watermark].map(|offset| offset.min(end));
+        Self { last_stable, high_watermark, ..self }
+    }
 }
 
 /// One read of both sides. Each array has the source first.
@@ -202,7 +216,11 @@ impl Pass<'_> {
         let key =
             any.content.without_headers().key.as_ref().filter(|_| self.comparison.is_compacted);
         match &records {
-            [Some(theirs), Some(own)] if theirs != own => return Some(Difference::Content(offset)),
+            [Some(theirs), Some(own)]
+                if theirs != own && !sabotage::is_on(Sabotage::VerifyOnlyOffsets) =>
+            {
+                return Some(Difference::Content(offset));
+            }
             // Compaction removes records without a key.
             _ if self.comparison.is_compacted || offset < self.start() => {}
             [_, None] => return Some(Difference::OnlyInSource(offset)),

@@ -1,11 +1,13 @@
 //! `varve mirror status`, and the wait for a first copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use varve_client::Admin;
-use varve_client::describe_mirrors::{MirrorDescription, MirrorPartition};
-use varve_client::mirror::HaltReason;
+use varve_client::describe_mirrors::{
+    DescribeMirrorsResponse, FAILURE_AGE_MS_MIN, MirrorDescription, MirrorHealth, MirrorPartition,
+    OFFSETS_AGE_MS_MAX, SourceDescription, SyncProgress,
+};
 use varve_inspect::units::{plural, span};
 
 use crate::exit::{CliError, EXIT_UNHEALTHY};
@@ -14,8 +16,6 @@ use crate::progress::Progress;
 use crate::table::{Cell, Table, list_of};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// An election at the source ends sooner, and is no fault.
-const FAILURE_AGE_MS_MIN: i64 = 10_000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
@@ -32,39 +32,27 @@ pub(crate) struct StatusArgs {
     output: OutputArgs,
 }
 
-/// The worst one comes last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum State {
-    Following,
-    /// It has copied gaps, and has not compared both sides since.
-    Unverified,
-    /// It has not caught up since its leader was elected.
-    Copying,
-    Paused,
-    Retrying,
-    Offline,
-    Halted,
-}
-
 pub(super) async fn run(admin: &Admin, arguments: &StatusArgs) -> Result<(), CliError> {
     if arguments.wait {
         wait_quietly(admin, &arguments.topics).await?;
     }
-    let mirrors = describe(admin, &arguments.topics).await?;
-    if mirrors.is_empty() && !arguments.output.is_json() {
+    let all = describe(admin, &arguments.topics).await?;
+    let mirrors = &all.mirrors;
+    if all.sources.is_empty() && !arguments.output.is_json() {
         return print_text("the cluster has no mirrors; `varve mirror start` creates one");
     }
-    let table =
-        if arguments.partitions { partition_table(&mirrors) } else { topic_table(&mirrors) };
+    let table = if arguments.partitions { partition_table(mirrors) } else { topic_table(mirrors) };
     table.print(&arguments.output)?;
-    print_faults(&mirrors)
+    let has_old_offsets = print_sources(&all.sources);
+    print_faults(mirrors)?;
+    if has_old_offsets { Err(CliError::reported(EXIT_UNHEALTHY)) } else { Ok(()) }
 }
 
 /// Returns once the mirrors have caught up, or fails when one cannot.
 pub(super) async fn wait(admin: &Admin, topics: &[String]) -> Result<(), CliError> {
     let mirrors = wait_quietly(admin, topics).await?;
     print_faults(&mirrors)?;
-    match partitions(&mirrors).any(|partition| state(partition) == State::Paused) {
+    match partitions(&mirrors).any(|partition| partition.health() == MirrorHealth::Paused) {
         true => {
             Err(CliError::failed("a mirror is paused").help("varve mirror resume continues it"))
         }
@@ -72,20 +60,23 @@ pub(super) async fn wait(admin: &Admin, topics: &[String]) -> Result<(), CliErro
     }
 }
 
-/// The mirrors with these names, or all.
+/// The mirrors with these names and their sources, or all.
 pub(super) async fn describe(
     admin: &Admin,
     topics: &[String],
-) -> Result<Vec<MirrorDescription>, CliError> {
-    let mut mirrors = admin.describe_mirrors().await?;
-    if let Some(missing) =
-        topics.iter().find(|name| !mirrors.iter().any(|mirror| mirror.name == **name))
-    {
-        return Err(CliError::failed(format!("{missing} is not a mirror"))
-            .help("varve mirror status lists them"));
+) -> Result<DescribeMirrorsResponse, CliError> {
+    let mut all = admin.describe_mirrors().await?;
+    let mut missing = BTreeSet::from_iter(topics);
+    if !topics.is_empty() {
+        all.mirrors.retain(|mirror| missing.remove(&mirror.name));
+        all.sources
+            .retain(|source| all.mirrors.iter().any(|mirror| mirror.source.name == source.name));
     }
-    mirrors.retain(|mirror| topics.is_empty() || topics.contains(&mirror.name));
-    Ok(mirrors)
+    match missing.first() {
+        Some(name) => Err(CliError::failed(format!("{name} is not a mirror"))
+            .help("varve mirror status lists them")),
+        None => Ok(all),
+    }
 }
 
 async fn wait_quietly(
@@ -93,30 +84,38 @@ async fn wait_quietly(
     topics: &[String],
 ) -> Result<Vec<MirrorDescription>, CliError> {
     let progress = Progress::new("copying records", Some(0));
-    let mut noted = None;
+    let mut noted = BTreeSet::new();
     let mut checks = tokio::time::interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         checks.tick().await;
-        // The metadata of a broker can lack a topic that was just created.
-        let mut mirrors = admin.describe_mirrors().await?;
-        mirrors.retain(|mirror| topics.is_empty() || topics.contains(&mirror.name));
-        if mirrors.len() < topics.len() {
-            checks.tick().await;
-            mirrors = describe(admin, topics).await?;
-        }
-        let states = || partitions(&mirrors).map(state);
-        if states().all(|state| state == State::Following)
-            || states().any(|state| matches!(state, State::Paused | State::Halted))
+        let DescribeMirrorsResponse { mirrors, sources, .. } = match describe(admin, topics).await {
+            Ok(all) => all,
+            // The metadata of a broker can lack a topic that was just created.
+            Err(_) => {
+                checks.tick().await;
+                describe(admin, topics).await?
+            }
+        };
+        let states = || partitions(&mirrors).map(MirrorPartition::health);
+        if states().all(|state| {
+            matches!(state, MirrorHealth::Following | MirrorHealth::Promoted | MirrorHealth::Split)
+        }) || states().any(|state| matches!(state, MirrorHealth::Paused | MirrorHealth::Halted))
         {
             progress.finish();
             return Ok(mirrors);
         }
-        let fault = partitions(&mirrors)
-            .find(|partition| state(partition) == State::Retrying)
-            .and_then(fault);
-        if let Some(fault) =
-            fault.filter(|fault| noted.replace(fault.clone()).as_ref() != Some(fault))
+        let retrying = mirrors.iter().find_map(|mirror| {
+            let partition = mirror
+                .partitions
+                .iter()
+                .find(|partition| partition.health() == MirrorHealth::Retrying)?;
+            partition.fault(&mirror.source)
+        });
+        let of_sources =
+            sources.iter().filter_map(|source| source.sync.as_ref()).flat_map(lasting_failures);
+        for fault in
+            retrying.into_iter().chain(of_sources).filter(|fault| noted.insert(fault.clone()))
         {
             progress.note(&crate::style::one_line(&fault));
         }
@@ -130,29 +129,21 @@ fn partitions(mirrors: &[MirrorDescription]) -> impl Iterator<Item = &MirrorPart
     mirrors.iter().flat_map(|mirror| &mirror.partitions)
 }
 
-fn state(partition: &MirrorPartition) -> State {
-    match (partition.state.halt, &partition.progress) {
-        (Some(HaltReason::Paused), _) => State::Paused,
-        (Some(_), _) => State::Halted,
-        (None, None) => State::Offline,
-        (None, Some(progress)) => match &progress.failure {
-            Some(failure) if failure.age_ms >= FAILURE_AGE_MS_MIN => State::Retrying,
-            _ if progress.lag_ms < 0 => State::Copying,
-            _ if partition.state.is_unverified() => State::Unverified,
-            _ => State::Following,
-        },
+/// A promoted partition shows how it was promoted.
+fn state_cell(mirror: &MirrorDescription, health: Option<MirrorHealth>) -> Cell {
+    match (health, mirror.source.promotion) {
+        (Some(MirrorHealth::Promoted), Some(promotion)) => {
+            promotion.name().replace(' ', "-").into()
+        }
+        _ => health.map(MirrorHealth::name).into(),
     }
 }
 
-fn state_cell(state: Option<State>) -> Cell {
-    state.map(|state| format!("{state:?}").to_lowercase()).into()
-}
-
-fn lag(partition: &MirrorPartition) -> Option<i64> {
+pub(super) fn lag(partition: &MirrorPartition) -> Option<i64> {
     partition.progress.as_ref()?.lag()
 }
 
-fn lag_ms(partition: &MirrorPartition) -> Option<i64> {
+pub(super) fn lag_ms(partition: &MirrorPartition) -> Option<i64> {
     Some(partition.progress.as_ref()?.lag_ms).filter(|lag_ms| *lag_ms >= 0)
 }
 
@@ -165,11 +156,11 @@ fn topic_table(mirrors: &[MirrorDescription]) -> Table {
             .try_fold(0_i64, |sum, partition| Some(sum.saturating_add(lag(partition)?)));
         let longest =
             partitions().try_fold(0, |longest, partition| Some(longest.max(lag_ms(partition)?)));
-        let rate = mirror.source.bytes_per_second_max;
+        let rate = mirror.source.options.bytes_per_second_max;
         table.row([
             mirror.name.as_str().into(),
             mirror.source.name.as_str().into(),
-            state_cell(partitions().map(state).max()),
+            state_cell(mirror, partitions().map(MirrorPartition::health).max()),
             mirror.partitions.len().into(),
             total.into(),
             longest.map(|lag_ms| lag_ms / 1_000).into(),
@@ -180,16 +171,17 @@ fn topic_table(mirrors: &[MirrorDescription]) -> Table {
 }
 
 fn partition_table(mirrors: &[MirrorDescription]) -> Table {
-    let mut table = Table::new(["TOPIC", "PARTITION", "STATE", "END", "LAG", "LAG-SECONDS"]);
+    let mut table = Table::new(["TOPIC", "PARTITION", "STATE", "END", "LAG", "LAG-SECONDS", "CUT"]);
     for mirror in mirrors {
         for (index, partition) in mirror.partitions.iter().enumerate() {
             table.row([
                 mirror.name.as_str().into(),
                 index.into(),
-                state_cell(Some(state(partition))),
+                state_cell(mirror, Some(partition.health())),
                 partition.progress.as_ref().map(|progress| progress.end.0).into(),
                 lag(partition).into(),
                 lag_ms(partition).map(|lag_ms| lag_ms / 1_000).into(),
+                partition.state.cut_offset().map(|cut| cut.0).into(),
             ]);
         }
     }
@@ -199,10 +191,10 @@ fn partition_table(mirrors: &[MirrorDescription]) -> Table {
 /// Prints each fault once for its topic, and the missed records. Only a fault is an error.
 fn print_faults(mirrors: &[MirrorDescription]) -> Result<(), CliError> {
     let mut has_fault = false;
-    for MirrorDescription { name, partitions, .. } in mirrors {
+    for MirrorDescription { name, source, partitions, .. } in mirrors {
         let mut faults: BTreeMap<String, Vec<i32>> = BTreeMap::new();
         for (index, partition) in (0..).zip(partitions) {
-            if let Some(fault) = fault(partition) {
+            if let Some(fault) = partition.fault(source) {
                 faults.entry(fault).or_default().push(index);
             }
             let missed = partition.state.missed_start..partition.state.start;
@@ -222,36 +214,34 @@ fn print_faults(mirrors: &[MirrorDescription]) -> Result<(), CliError> {
     if has_fault { Err(CliError::reported(EXIT_UNHEALTHY)) } else { Ok(()) }
 }
 
-fn fault(partition: &MirrorPartition) -> Option<String> {
-    match state(partition) {
-        State::Halted => partition
-            .state
-            .halt
-            .map(|reason| format!("halted, because {reason}; {}", remedy(reason))),
-        State::Offline => Some("no leader responds; see varve cluster health".to_owned()),
-        State::Retrying => {
-            let failure = partition.progress.as_ref()?.failure.as_ref()?;
-            Some(format!("retrying for over {}: {}", span(FAILURE_AGE_MS_MIN), failure.text))
+/// Prints the rules of the sources, and what delays their rounds. Returns whether offsets are too old.
+fn print_sources(sources: &[SourceDescription]) -> bool {
+    let mut has_fault = false;
+    for SourceDescription { name, patterns, sync } in sources {
+        for pattern in patterns {
+            print_note(&format!("{name}: future topics that match {pattern} are mirrored"));
         }
-        State::Following | State::Unverified | State::Copying | State::Paused => None,
+        let Some(sync) = sync else { continue };
+        for failure in lasting_failures(sync) {
+            print_note(&format!("warning: {name}: {failure}"));
+        }
+        for group in &sync.conflicts {
+            print_note(&format!(
+                "warning: {name}: group {group:?} has committed here, and is further at the source"
+            ));
+        }
+        if sync.offsets_age_ms >= OFFSETS_AGE_MS_MAX {
+            print_note(&format!(
+                "error: {name}: the copied offsets of groups are {} old",
+                span(sync.offsets_age_ms)
+            ));
+            has_fault = true;
+        }
     }
+    has_fault
 }
 
-fn remedy(reason: HaltReason) -> &'static str {
-    match reason {
-        HaltReason::Paused => "run varve mirror resume",
-        HaltReason::OtherCluster => "correct the file of the source, and run varve mirror resume",
-        HaltReason::TopicDeleted => "the mirror keeps its records until you delete it",
-        HaltReason::TopicRecreated | HaltReason::Diverged => {
-            "the mirror may have the only copy of its records; save them, delete it, and start it again"
-        }
-        HaltReason::MissedCleanup => {
-            "raise delete.retention.ms at the source, delete the mirror, and start it again"
-        }
-        HaltReason::OldFormat => "delete the mirror, and start it after those records with --from",
-        HaltReason::InvalidBatch => {
-            "the log of the leader has the cause; once it is removed, run varve mirror resume"
-        }
-        HaltReason::TooManyPartitions => "raise limits.partitions_max, and run varve mirror resume",
-    }
+fn lasting_failures(sync: &SyncProgress) -> impl Iterator<Item = String> {
+    let lasting = sync.failures.iter().filter(|failure| failure.age_ms >= FAILURE_AGE_MS_MIN);
+    lasting.map(|failure| failure.text.to_string())
 }

@@ -1,16 +1,14 @@
-//! `varve mirror verify`: reads both clusters as a consumer, and compares their records.
+//! `varve mirror verify`: reads both clusters as a consumer, and compares them.
 
-use std::path::PathBuf;
-
+use varve_client::Client;
 use varve_client::describe_mirrors::MirrorDescription;
-use varve_client::{Client, ClientConfig};
 use varve_mirror::{
-    Comparison, Failure, RemoteSide, Side, Source, SourceSettings, Verdict, verify,
+    Comparison, Failure, RemoteSide, Side, Source, Verdict, verify, verify_metadata,
 };
 
-use super::status::describe;
+use super::{Selection, SourceLogin};
 use crate::exit::{CliError, EXIT_FAILED, EXIT_UNHEALTHY};
-use crate::output::OutputArgs;
+use crate::output::{OutputArgs, print_note};
 use crate::progress::Progress;
 use crate::table::{Cell, Table};
 
@@ -19,34 +17,19 @@ const KEYS_MAX: usize = 4 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct VerifyArgs {
-    #[arg(value_name = "TOPIC", required = true)]
-    topics: Vec<String>,
-    /// File with the client properties for the source, such as the one that the brokers have
-    #[arg(long, value_name = "FILE")]
-    source_config: PathBuf,
+    #[command(flatten)]
+    selection: Selection,
+    #[command(flatten)]
+    login: SourceLogin,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 pub(super) async fn run(client: Client, arguments: &VerifyArgs) -> Result<(), CliError> {
-    let mirrors = describe(&client.admin(), &arguments.topics).await?;
-    let path = arguments.source_config.display();
-    let text = std::fs::read_to_string(&arguments.source_config)
-        .map_err(|error| CliError::usage(format!("failed to read {path}: {error}")))?;
-    let unusable =
-        |failure| CliError::failed(format!("failed to use the source in {path}: {failure}"));
-    let settings = SourceSettings::parse(&text, ClientConfig::default().response_bytes_max);
-    let source = settings.connect().await.map_err(unusable)?;
+    let mirrors = arguments.selection.find(&client.admin(), |_| true).await?;
+    let source = arguments.login.connect(&mirrors).await?;
     let names: Vec<_> = mirrors.iter().map(|mirror| &*mirror.source.topic).collect();
-    let located = source.locate(&names).await.map_err(unusable)?;
-    if let Some(other) =
-        mirrors.iter().find(|mirror| mirror.source.cluster_id != located.cluster_id)
-    {
-        return Err(CliError::usage(format!(
-            "{path} leads to cluster {}, but {} follows cluster {}",
-            located.cluster_id, other.name, other.source.cluster_id
-        )));
-    }
+    let located = source.locate(&names).await.map_err(CliError::failed)?;
     let own = Source::new(client);
     let total = mirrors.iter().map(|mirror| mirror.partitions.len() as u64).sum();
     let progress = Progress::new("comparing partitions", Some(total));
@@ -103,6 +86,21 @@ pub(super) async fn run(client: Client, arguments: &VerifyArgs) -> Result<(), Cl
     }
     progress.finish();
     table.print(&arguments.output)?;
+    match verify_metadata(&source, &own, &mirrors).await {
+        Ok(differences) if differences.is_empty() => {
+            print_note("groups, settings and ACLs are equal")
+        }
+        Ok(differences) => {
+            differences
+                .iter()
+                .for_each(|difference| print_note(&format!("different: {difference}")));
+            exit_code = EXIT_UNHEALTHY;
+        }
+        Err(failure) => {
+            print_note(&format!("not checked: groups, settings and ACLs: {failure}"));
+            exit_code = exit_code.max(EXIT_FAILED);
+        }
+    }
     if exit_code == 0 { Ok(()) } else { Err(CliError::reported(exit_code)) }
 }
 
@@ -116,7 +114,10 @@ async fn compare(
     let mut theirs = RemoteSide::new(source.clone(), &mirror.source.topic, partition);
     let mut own = RemoteSide::new(own.clone(), &mirror.name, partition);
     let is_compacted = theirs.is_compacted().await?;
-    let comparison = Comparison { is_compacted, keys_max: KEYS_MAX, limits: Default::default() };
+    let state = usize::try_from(partition).ok().map(|index| mirror.partitions[index].state);
+    let cut = state.and_then(|state| state.cut_offset());
+    let comparison =
+        Comparison { is_compacted, cut, keys_max: KEYS_MAX, limits: Default::default() };
     let verdict = verify(&mut theirs, &mut own, comparison).await?;
     Ok((verdict, theirs.bounds().await?.start.0))
 }

@@ -38,9 +38,12 @@ pub(super) async fn find(
     let mut table =
         Table::new(["TOPIC", "PARTITION", "START-OFFSET", "PRODUCER-ID", "EPOCH", "LAST-RECORD"]);
     // The coordinators of a mirror are in its source. Kafka and older releases reject the request.
-    let mirrors = admin.describe_mirrors().await.unwrap_or_default();
+    let mirrors = admin.describe_mirrors().await.unwrap_or_default().mirrors;
     for at in partitions(&admin, &arguments.topics).await? {
-        if mirrors.iter().any(|mirror| mirror.name == *at.topic) {
+        if mirrors
+            .iter()
+            .any(|mirror| mirror.name == *at.topic && mirror.source.promotion.is_none())
+        {
             continue;
         }
         for producer in admin.describe_producers(&at).await? {

@@ -42,12 +42,36 @@ impl Admin {
         group: &str,
         partitions: Option<&[TopicPartition]>,
     ) -> Result<PerSubject<TopicPartition, Option<CommittedOffset>>, AdminError> {
+        self.fetch_offsets(group, partitions, false).await
+    }
+
+    /// Like [`Self::list_group_offsets`] for all partitions. An offset that an open transaction may still
+    /// change has the error UNSTABLE_OFFSET_COMMIT. Kafka before 2.5 returns the last committed one.
+    ///
+    /// # Errors
+    /// The call as a whole; each partition's own rejection is in the result.
+    pub async fn list_stable_group_offsets(
+        &self,
+        group: &str,
+    ) -> Result<PerSubject<TopicPartition, Option<CommittedOffset>>, AdminError> {
+        self.fetch_offsets(group, None, true).await
+    }
+
+    async fn fetch_offsets(
+        &self,
+        group: &str,
+        partitions: Option<&[TopicPartition]>,
+        is_stable: bool,
+    ) -> Result<PerSubject<TopicPartition, Option<CommittedOffset>>, AdminError> {
         const WHAT: &str = "listing group offsets";
         let asked = partitions.map(by_topic);
         self.call(
             WHAT,
             Target::GroupCoordinator(group),
-            |version| fetch_request(group, asked.as_ref(), version),
+            |version| OffsetFetchRequest {
+                require_stable: is_stable && version >= 7,
+                ..fetch_request(group, asked.as_ref(), version)
+            },
             |response, attempt| {
                 let fetched = FetchedOffsets::from_wire(response, attempt.version);
                 if let Err(error) =

@@ -1,17 +1,22 @@
 //! The mirror topics of a varve cluster.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
-use varve_protocol::messages::describe_mirrors::MirrorDescription;
-use varve_protocol::messages::manage_mirrors::MirrorFinding;
-use varve_protocol::messages::{DescribeMirrorsRequest, ManageMirrorsRequest};
+use varve_protocol::messages::{
+    DescribeMirrorsRequest, DescribeMirrorsResponse, ManageMirrorsRequest, ManageMirrorsResponse,
+};
 
 use super::Admin;
 use super::call::{ResponseOutcome, again_or, check};
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
 
+/// A broker that has just died is still listed, and must not delay the others for long.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
+
 impl Admin {
-    /// Checks, starts, pauses or resumes mirrors, through this broker or the controller. A change is
+    /// Checks or changes mirrors, through this broker or the controller. A change is
     /// durable on return, for each topic that has no error among the findings.
     ///
     /// # Errors
@@ -21,7 +26,7 @@ impl Admin {
         &self,
         broker: Option<i32>,
         request: &ManageMirrorsRequest,
-    ) -> Result<Vec<MirrorFinding>, AdminError> {
+    ) -> Result<ManageMirrorsResponse, AdminError> {
         const WHAT: &str = "managing mirrors";
         let target = broker.map_or(Target::Controller, Target::Broker);
         self.call(
@@ -31,7 +36,7 @@ impl Admin {
             |response, _| {
                 let context = ErrorContext { broker, ..Default::default() };
                 match check(WHAT, response.error_code, response.error_message.as_deref(), context) {
-                    Ok(()) => Ok(ResponseOutcome::Done(response.findings)),
+                    Ok(()) => Ok(ResponseOutcome::Done(response)),
                     Err(error) => again_or(error, response.error_code),
                 }
             },
@@ -39,30 +44,24 @@ impl Admin {
         .await
     }
 
-    /// All mirrors, sorted by name. A partition has no progress if its leader does not respond.
+    /// All mirrors and sources. A partition has no progress if its leader does not respond, and a source
+    /// none if the controller does not.
     ///
     /// # Errors
     /// No broker responds, or the user may not describe the cluster.
-    pub async fn describe_mirrors(&self) -> Result<Vec<MirrorDescription>, AdminError> {
+    pub async fn describe_mirrors(&self) -> Result<DescribeMirrorsResponse, AdminError> {
         let brokers = self.describe_cluster().await?.brokers;
-        let mut mirrors = self.mirrors_at(Target::Any).await?;
-        let asking = brokers.iter().map(|broker| self.mirrors_at(Target::Broker(broker.id)));
+        let mut all = self.mirrors_at(Target::Any).await?;
+        let asking = brokers.iter().map(|broker| {
+            tokio::time::timeout(BROKER_TIMEOUT, self.mirrors_at(Target::Broker(broker.id)))
+        });
         for reported in join_all(asking).await.into_iter().flatten().flatten() {
-            let Ok(index) = mirrors.binary_search_by(|mirror| mirror.name.cmp(&reported.name))
-            else {
-                continue;
-            };
-            for (known, partition) in mirrors[index].partitions.iter_mut().zip(reported.partitions)
-            {
-                if partition.progress.is_some() {
-                    *known = partition;
-                }
-            }
+            merge(&mut all, reported);
         }
-        Ok(mirrors)
+        Ok(all)
     }
 
-    async fn mirrors_at(&self, target: Target<'_>) -> Result<Vec<MirrorDescription>, AdminError> {
+    async fn mirrors_at(&self, target: Target<'_>) -> Result<DescribeMirrorsResponse, AdminError> {
         const WHAT: &str = "describing mirrors";
         self.call(
             WHAT,
@@ -71,9 +70,31 @@ impl Admin {
             |response, _| {
                 let message = response.error_message.as_deref();
                 check(WHAT, response.error_code, message, ErrorContext::default())?;
-                Ok(ResponseOutcome::Done(response.mirrors))
+                Ok(ResponseOutcome::Done(response))
             },
         )
         .await
+    }
+}
+
+/// Adds what only one broker has.
+fn merge(all: &mut DescribeMirrorsResponse, reported: DescribeMirrorsResponse) {
+    for mirror in reported.mirrors {
+        let found = all.mirrors.binary_search_by(|known| known.name.cmp(&mirror.name));
+        let Some(known) = found.ok().map(|index| &mut all.mirrors[index]) else { continue };
+        // One of the brokers has older metadata.
+        if known.topic_id != mirror.topic_id || known.source.promotion != mirror.source.promotion {
+            continue;
+        }
+        for (known, partition) in known.partitions.iter_mut().zip(mirror.partitions) {
+            if partition.progress.is_some() {
+                *known = partition;
+            }
+        }
+    }
+    for source in reported.sources.into_iter().filter(|source| source.sync.is_some()) {
+        if let Some(known) = all.sources.iter_mut().find(|known| known.name == source.name) {
+            *known = source;
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::field::Nullable;
 use super::{DecodeError, EncodeError, Field, Reader, Writer};
-use crate::vocabulary::{BrokerId, LeaderEpoch};
+use crate::vocabulary::{BrokerId, LeaderEpoch, Offset};
 
 /// A struct of the protocol and its versions.
 pub trait Message: Field {
@@ -54,6 +54,7 @@ impl Prefixed for bool {}
 impl Prefixed for u64 {}
 impl Prefixed for BrokerId {}
 impl Prefixed for LeaderEpoch {}
+impl Prefixed for Offset {}
 impl Prefixed for Option<BrokerId> {}
 
 impl<T: Prefixed> Nullable for T {

@@ -3,19 +3,38 @@
 
 use std::collections::BTreeMap;
 
+use crate::acl::Acl;
 use crate::codec::{message, variants};
 use crate::history::Actor;
-use crate::mirror::{MirrorReport, MirrorSource};
+use crate::mirror::{MirrorReport, MirrorRule, MirrorSource, Promotion};
 use crate::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 variants! {
     /// Each can be repeated.
     MirrorEdit {
-        0 => Start { source: MirrorSource, configs: BTreeMap<String, String>, partitions: Vec<MirrorStart> },
+        /// If the topic `replaces` has the name, it gets another one, and becomes read-only.
+        0 => Start { source: MirrorSource, configs: BTreeMap<String, String>, partitions: Vec<MirrorStart>, replaces: TopicId },
         1 => Pause { topic: String },
         2 => Resume { topic: String, bytes_per_second_max: Option<u64> },
         /// Valid only in this leader epoch.
         3 => Report { topic_id: TopicId, partition: PartitionIndex, leader_epoch: LeaderEpoch, report: MirrorReport },
+        /// All topics or none.
+        4 => Promote { topic_ids: Vec<TopicId>, promotion: Promotion },
+        /// Makes a read-only topic a mirror in place. Its partitions must end at their starts.
+        5 => Reverse { topic_id: TopicId, source: MirrorSource, partitions: Vec<MirrorStart> },
+        6 => Forget { topic: String },
+        /// The source had these settings after its partitions had reached `ends`, which can be empty.
+        7 => Settings { topic_id: TopicId, settings: BTreeMap<String, String>, ends: Vec<Offset> },
+        /// See [`MirrorState::is_awaited`](crate::mirror::MirrorState::is_awaited).
+        8 => Await { topic_id: TopicId, partition: PartitionIndex, is_awaited: bool },
+        /// The source of a promoted partition has records at these offsets.
+        9 => Strays { topic_id: TopicId, partition: PartitionIndex, start: Offset, end: Offset },
+        /// Removes only copies from this source.
+        10 => Acls { source: String, added: Vec<Acl>, removed: Vec<Acl> },
+        11 => AddRule { rule: MirrorRule },
+        12 => RemoveRule { pattern: String },
+        /// After a failover, the source has replaced its topic.
+        13 => Resynced { topic_id: TopicId },
     }
 }
 

@@ -2,8 +2,8 @@
 //! partitions that the responding broker leads.
 
 use crate::codec::{Text, message};
-use crate::mirror::{MirrorSource, MirrorState};
-use crate::vocabulary::Offset;
+use crate::mirror::{HaltReason, MirrorSource, MirrorState, Promotion};
+use crate::vocabulary::{Offset, TopicId};
 
 message! {
     /// Any broker handles it.
@@ -16,13 +16,37 @@ message! {
         error_message: Option<String> = None, 0..;
         /// Sorted by name.
         mirrors: Vec<MirrorDescription> = Vec::new(), 0..;
+        /// Sorted by name.
+        sources: Vec<SourceDescription> = Vec::new(), 0..;
+    }
+
+    /// A cluster that mirrors or rules refer to.
+    pub struct SourceDescription, versions 0..=0, flexible 0 {
+        name: String = String::new(), 0..;
+        /// The regular expressions for future topics.
+        patterns: Vec<String> = Vec::new(), 0..;
+        /// Only the controller has it.
+        sync: Option<SyncProgress> = None, 0..;
+    }
+
+    /// How current the copies of offsets, settings and ACLs are.
+    pub struct SyncProgress, versions 0..=0, flexible 0 {
+        /// The copied offsets were read this long ago. A new controller counts from its election.
+        /// 0 if no mirror follows the source.
+        offsets_age_ms: i64 = 0, 0..;
+        /// What has failed in the last round, or still delays it.
+        failures: Vec<MirrorFailure> = Vec::new(), 0..;
+        /// Some groups that have committed here, and are further at the source.
+        conflicts: Vec<String> = Vec::new(), 0..;
     }
 
     /// One mirror topic.
     pub struct MirrorDescription, versions 0..=0, flexible 0 {
         name: String = String::new(), 0..;
+        /// Its ID in this cluster.
+        topic_id: TopicId = TopicId::ZERO, 0..;
         source: MirrorSource = MirrorSource::default(), 0..;
-        /// By partition number.
+        /// By partition number. It lacks those that were added after a promotion.
         partitions: Vec<MirrorPartition> = Vec::new(), 0..;
     }
 
@@ -50,6 +74,106 @@ message! {
         /// The time since the first of the failed attempts.
         age_ms: i64 = 0, 0..;
         text: Text = Text::default(), 0..;
+    }
+}
+
+/// An election at the source ends sooner, and is no fault.
+pub const FAILURE_AGE_MS_MIN: i64 = 10_000;
+
+/// Older copies of offsets are a fault. A round waits for open transactions, which rarely take longer.
+pub const OFFSETS_AGE_MS_MAX: i64 = 300_000;
+
+/// The state of a partition for operators. The worst one comes last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MirrorHealth {
+    /// It takes records.
+    Promoted,
+    /// It has caught up, and the copied offsets of groups wait for it.
+    Following,
+    /// It has copied gaps, and has not compared both sides since.
+    Unverified,
+    /// It has not caught up since its start, a halt, or an election.
+    Copying,
+    /// Its leader has not committed the cut.
+    Promoting,
+    /// A user has stopped it.
+    Paused,
+    /// It has failed to read the source for [`FAILURE_AGE_MS_MIN`].
+    Retrying,
+    /// No leader responds.
+    Offline,
+    /// It has stopped by itself.
+    Halted,
+    /// It takes records, and its source has others after the cut.
+    Split,
+}
+
+impl MirrorHealth {
+    /// The printed name.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Promoted => "promoted",
+            Self::Following => "following",
+            Self::Unverified => "unverified",
+            Self::Copying => "copying",
+            Self::Promoting => "promoting",
+            Self::Paused => "paused",
+            Self::Retrying => "retrying",
+            Self::Offline => "offline",
+            Self::Halted => "halted",
+            Self::Split => "split",
+        }
+    }
+}
+
+impl MirrorPartition {
+    /// Its state for operators.
+    #[must_use]
+    pub fn health(&self) -> MirrorHealth {
+        match (self.state.cut, self.state.halt, &self.progress) {
+            (Some(cut), ..) if cut.strays().is_some() => MirrorHealth::Split,
+            (Some(cut), ..) if cut.offset.is_some() => MirrorHealth::Promoted,
+            (None, Some(HaltReason::Paused), _) => MirrorHealth::Paused,
+            (None, Some(_), _) => MirrorHealth::Halted,
+            (.., None) => MirrorHealth::Offline,
+            (Some(_), ..) => MirrorHealth::Promoting,
+            (None, None, Some(progress)) => match &progress.failure {
+                Some(failure) if failure.age_ms >= FAILURE_AGE_MS_MIN => MirrorHealth::Retrying,
+                _ if progress.lag_ms < 0 || !self.state.is_awaited => MirrorHealth::Copying,
+                _ if self.state.is_unverified() => MirrorHealth::Unverified,
+                _ => MirrorHealth::Following,
+            },
+        }
+    }
+
+    /// What is wrong and what to do, if it needs an operator.
+    #[must_use]
+    pub fn fault(&self, source: &MirrorSource) -> Option<String> {
+        match self.health() {
+            MirrorHealth::Halted => {
+                let reason = self.state.halt?;
+                Some(format!("halted, because {reason}; {}", reason.remedy()))
+            }
+            MirrorHealth::Offline => Some("no leader responds; see varve cluster health".to_owned()),
+            MirrorHealth::Retrying => {
+                let failure = self.progress.as_ref()?.failure.as_ref()?;
+                Some(format!("retrying for over {} s: {}", FAILURE_AGE_MS_MIN / 1_000, failure.text))
+            }
+            MirrorHealth::Split => {
+                let strays = self.state.cut?.strays()?;
+                let remedy = match source.promotion? {
+                    Promotion::Failover => "run varve mirror resync at the source, which keeps them readable",
+                    _ => "stop their writer, copy them from the source, and run varve mirror forget",
+                };
+                Some(format!(
+                    "the source has records after the cut, at the offsets {} to {}; {remedy}",
+                    strays.start,
+                    strays.end.0 - 1
+                ))
+            }
+            _ => None,
+        }
     }
 }
 

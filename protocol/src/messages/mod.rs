@@ -128,6 +128,8 @@ macro_rules! with_apis {
         AlterHistory = 30020, 0..=0, alter_history::{AlterHistoryRequest, AlterHistoryResponse};
         RestoreOffsets = 30025, 0..=0, restore_offsets::{RestoreOffsetsRequest, RestoreOffsetsResponse};
         AlterMirrors = 30026, 0..=0, alter_mirrors::{AlterMirrorsRequest, AlterMirrorsResponse};
+        ListMirrorEnds = 30027, 0..=0, list_mirror_ends::{ListMirrorEndsRequest, ListMirrorEndsResponse};
+        CopyOffsets = 30028, 0..=0, copy_offsets::{CopyOffsetsRequest, CopyOffsetsResponse};
     }
     }};
 }

@@ -51,6 +51,8 @@ pub enum AppendRejection {
     LoadingProducers,
     /// Only the source of a mirror adds to its log. The batch is not written.
     Mirror,
+    /// The leader of a promoted mirror has not finished its cut. The batch is not written.
+    Promoting,
 }
 
 /// The positions of a follower whose log the leader of `leader_epoch` has confirmed.

@@ -185,8 +185,10 @@ pub struct RoleView {
     pub pointer: RemoteLog,
     /// See [`Assignment::hidden_end`](crate::Assignment::hidden_end).
     pub hidden_end: Offset,
-    /// See [`Assignment::mirror`](crate::Assignment::mirror).
+    /// See [`Assignment::mirror`](crate::Assignment::mirror). A leader shows no cut but its own.
     pub mirror: Option<MirrorState>,
+    /// For the leader of a promoted mirror: where the records of the source end in its log.
+    pub own_cut: Offset,
 }
 
 /// Why a replica leaves this broker.

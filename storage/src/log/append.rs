@@ -188,6 +188,17 @@ impl NewBatch<'_> {
             }
         }
         self.check_transaction(marker, producers)?;
+        // The end of a fenced log must stay where its mirror is promoted.
+        if config.is_read_only && marker.is_some() && !producers.has_open_transaction(header) {
+            let last_offset = Offset(log.log_end().0 - 1);
+            return Ok(Some(Appended {
+                base_offset: last_offset,
+                last_offset,
+                log_append_time: None,
+                log_start: log.log_start(),
+                duplicate: true,
+            }));
+        }
         if producers.lacks_first_batch(header, log.log_end())
             && !sabotage::is_on(Sabotage::AnyFirstSequence)
         {

@@ -267,6 +267,32 @@ pub enum Sabotage {
     /// The oldest operation makes room, even if there are routine trims.
     DropOldestFirst,
 
+    // Mirrors.
+    /// A mirror continues after its source has lost copied records.
+    FollowDivergedSource,
+    /// A mirror continues after its source has recreated the topic.
+    FollowRecreatedTopic,
+    /// A mirror copies gaps without a verification.
+    TrustGaps,
+    /// A mirror halts when its source has no leader.
+    HaltWithoutLeader,
+    /// A comparison ignores the content of records.
+    VerifyOnlyOffsets,
+    /// A promotion does not wait for the last records of the source.
+    PromoteWithoutWaiting,
+    /// A promotion does not copy the last offsets of groups.
+    PromoteWithoutOffsets,
+    /// A mirror takes the records of clients before its promotion.
+    WriteToMirror,
+    /// A failover leaves the transactions of the source open.
+    KeepSourceTransactions,
+    /// The epochs of the source do not end at the cut.
+    IgnoreCutForEpochs,
+    /// The offsets of groups are stored before the mirrors have the records of those groups.
+    CopyOffsetsEarly,
+    /// A copied offset replaces the commit of a client.
+    ReplaceOwnOffsets,
+
     // Budgets of owners.
     /// A dropped charge stays in its budget.
     KeepCharges,

@@ -303,7 +303,7 @@ impl RestoreTopic {
         if source.is_internal || varve_metadata::is_internal_topic(name) {
             return Err(RestoreError::Internal);
         }
-        if source.source.is_some() {
+        if source.is_mirror() {
             return Err(RestoreError::Mirror);
         }
         let mut erasures = image.history().erasures().filter(|erasure| !erasure.is_bucket_erased);

@@ -110,6 +110,9 @@ impl CreateAcls {
                 require(acls.len() < ENTRIES_MAX, SecurityError::TooMany("ACLs"))?;
                 planning.apply(vec![AclRecord { acl: acl.clone(), is_present: true }.into()]);
                 created.push(acl);
+            } else if planning.image.security().copied_acls.contains_key(&acl) {
+                // It now stays when the source of a mirror deletes its original.
+                planning.apply(vec![AclRecord { acl, is_present: true }.into()]);
             }
             Ok(())
         };

@@ -104,7 +104,7 @@ impl Change for CreatePartitions {
         check_item_count(planning.image, self.topics.len())?;
         let mut settings = planning.settings.clone();
         let mut create = |request: &NewPartitions| {
-            if planning.image.topic(&request.name).is_some_and(|topic| topic.source.is_some()) {
+            if planning.image.topic(&request.name).is_some_and(|topic| topic.is_mirror()) {
                 return Err(TopicError::Mirror(request.name.clone()));
             }
             let planned = plan_create_partitions(planning.image, &settings, request)?;

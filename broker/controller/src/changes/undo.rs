@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use varve_metadata::record::RestoreTopicRecord;
+use varve_metadata::record::{MirrorSourceRecord, RestoreTopicRecord};
 use varve_metadata::topic_config::{ConfigEdit, ConfigMap};
 use varve_metadata::{History, MetadataImage, TopicImage};
 use varve_protocol::acl::Acl;
@@ -169,7 +169,7 @@ impl UndoOperation {
             }
             Action::ChangeQuotas { changes } => restore_quotas(planning, changes)?,
             Action::ChangeOffsets { changes } => check_offsets(planning.image, self.id, changes)?,
-            Action::Other => return Err(UndoError::Unknown),
+            Action::ChangeMirrors { .. } | Action::Other => return Err(UndoError::Unknown),
         }
         // A limit of the history may have dropped it while its old values returned.
         let operation = planning.kept_operation(self.id);
@@ -198,8 +198,12 @@ impl UndoOperation {
         let name = self.topic_name.as_deref().unwrap_or(former_name);
         // Two mirrors of one partition would get each other's responses.
         let source = planning.image.stored_topic(id).and_then(|topic| topic.source.as_ref());
-        if source.is_some_and(|source| source.topic != name) {
-            return Err(UndoError::RenamedMirror);
+        match source.filter(|source| source.topic != name).map(|source| source.promotion) {
+            Some(None) => return Err(UndoError::RenamedMirror),
+            Some(Some(_)) => {
+                planning.apply(vec![MirrorSourceRecord { topic_id: id, source: None }.into()]);
+            }
+            None => {}
         }
         if self.replaces_topic && planning.image.topic(name).is_some() {
             if !planning

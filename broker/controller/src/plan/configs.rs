@@ -14,7 +14,7 @@ use varve_metadata::{
     TopicImage, check_topic_name,
 };
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::mirror::CLEANUP_SETTINGS;
+use varve_protocol::mirror::mirrored_settings;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::broker_state::plan_maintenance;
@@ -116,7 +116,7 @@ pub enum ConfigError {
          for it. To change only a default, first give the topic its own value."
     )]
     Protected { topic: String, setting: &'static str },
-    #[error("Topic {topic} is a mirror, and keeps what its source keeps. Change {setting} there.")]
+    #[error("Topic {topic} is a mirror, and has the {setting} of its source. Change it there.")]
     Mirror { topic: String, setting: String },
     #[error("A mirror cannot be tiered. It is in the backups, unless backup.enable is false.")]
     TieredMirror,
@@ -159,15 +159,11 @@ fn check_mirror(
     changes: &[(String, Option<String>)],
 ) -> Result<(), ConfigError> {
     let changes = changes.iter().filter(|(name, value)| topic.configs.get(name) != value.as_ref());
-    for (name, value) in changes.filter(|_| topic.source.is_some()) {
+    for (name, value) in changes.filter(|_| topic.is_mirror()) {
         if name == REMOTE_ENABLE && value.as_deref() == Some("true") {
             return Err(ConfigError::TieredMirror);
         }
-        if CLEANUP_SETTINGS
-            .iter()
-            .chain(&["retention.bytes", "retention.ms"])
-            .any(|key| key == name)
-        {
+        if mirrored_settings().any(|key| key == name) {
             return Err(ConfigError::Mirror {
                 topic: topic.name.to_string(),
                 setting: name.clone(),

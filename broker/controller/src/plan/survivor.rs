@@ -78,7 +78,7 @@ impl Label {
         });
         // A label has no source, so a recovered mirror must not gain or lose records by itself.
         let frozen = [(READ_ONLY, "true"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
-        let frozen = (frozen.into_iter().filter(|_| topic.source.is_some()))
+        let frozen = (frozen.into_iter().filter(|_| topic.is_mirror()))
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
         let mut replicas = Vec::from_iter(
             topic.partitions.iter().take(1).flat_map(|partition| partition.target_replicas()),

@@ -2,7 +2,9 @@
 
 use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Now, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{
+    LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+};
 
 use super::offsets::Committed;
 use crate::transactions::ConnectionOrder;
@@ -58,6 +60,8 @@ pub struct CommitOffset {
     pub leader_epoch: i32,
     /// The consumer's text.
     pub metadata: String,
+    /// See [`mirror_epoch`](super::mirror_epoch).
+    pub mirror_epoch: Option<LeaderEpoch>,
 }
 
 impl Commit {
@@ -76,6 +80,8 @@ impl Commit {
 
 impl CommitOffset {
     pub(super) fn committed(&self, retention_ms: Option<i64>, now: Now) -> Committed {
+        // A record with an expiry time has no mark.
+        let retention_ms = retention_ms.filter(|_| self.mirror_epoch.is_none());
         let expires_at = retention_ms.map(|ms| TimestampMs(now.wall.0.saturating_add(ms)));
         Committed {
             offset: self.offset,
@@ -84,6 +90,7 @@ impl CommitOffset {
             committed_at: now.wall,
             expires_at,
             topic_id: self.topic_id,
+            mirror_epoch: self.mirror_epoch,
         }
     }
 }

@@ -28,6 +28,7 @@ use super::timer::{GroupTimers, Timer};
 use crate::state_machine::{AppendId, Phase, StateMachine};
 use crate::usage::Usage;
 
+mod copies;
 mod members;
 mod modern;
 mod offset_changes;

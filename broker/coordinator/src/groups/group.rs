@@ -291,7 +291,8 @@ impl Group {
     /// In a group without members, the retention time starts when the last member leaves. In a
     /// stable group of consumers, it starts at the commit, and applies only to topics without a
     /// subscriber. In a group that only stores offsets, it starts at the commit. An expiry time in
-    /// the request overrides all of these. The offsets of a deleted topic stay while it can return.
+    /// the request overrides all of these. The offsets of a deleted topic stay while it can return,
+    /// and those of a mirror until it is forgotten.
     pub(super) fn expired_offsets(
         &self,
         now: Now,
@@ -314,7 +315,11 @@ impl Group {
         };
         let is_needed = |key: &str, committed: &Committed| match committed.stored_topic(key, image)
         {
-            Some(topic) => topic.deleted_by.is_some() || self.is_subscribed(&topic.name),
+            Some(topic) => {
+                topic.deleted_by.is_some()
+                    || topic.source.is_some()
+                    || self.is_subscribed(&topic.name)
+            }
             None => self.is_subscribed(key),
         };
         let expired: Positions = self

@@ -43,7 +43,7 @@ pub use modern::group::ModernGroup;
 pub use modern::member::{ModernMember, Partitions};
 pub use modern::request::{MatchedRegex, MemberHeartbeat, fits_share_session};
 pub use names::{GroupType, StateName};
-pub use offsets::{Committed, Offsets, find_stored_topic};
+pub use offsets::{Committed, Offsets, find_stored_topic, mirror_epoch};
 pub use pending_offsets::PendingOffsets;
 pub use replay::Replay;
 pub use session::{Disconnect, reconnect_ms};

@@ -7,7 +7,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use varve_metadata::{MetadataImage, TopicImage};
-use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId};
 
 /// Topics and partitions, without what was committed for them.
 pub(super) type Positions = Vec<(String, i32)>;
@@ -27,6 +27,16 @@ pub struct Committed {
     pub expires_at: Option<TimestampMs>,
     /// The id of its topic; `ZERO` if the record has none.
     pub topic_id: TopicId,
+    /// See [`mirror_epoch`]. A copy from the source of a mirror has none.
+    pub mirror_epoch: Option<LeaderEpoch>,
+}
+
+/// What marks an offset that a client commits now in a mirror: the first epoch of the partition. No copy
+/// replaces it. The marks of a topic lapse when it becomes a mirror again.
+#[must_use]
+pub fn mirror_epoch(topic: &TopicImage, partition: i32) -> Option<LeaderEpoch> {
+    topic.source.as_ref()?;
+    Some(topic.partition(PartitionIndex(partition))?.mirror?.first_epoch)
 }
 
 impl Committed {
@@ -219,6 +229,7 @@ mod tests {
             committed_at: TimestampMs(0),
             expires_at: None,
             topic_id: TopicId(1),
+            mirror_epoch: None,
         };
         let mut offsets: Offsets = Offsets::default();
         offsets.insert("t", 0, committed("long"));

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use thiserror::Error;
 use varve_protocol::codec::{DecodeError, NEVER, message};
-use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
 pub use super::modern::records::{ModernKey, ModernRecord, ModernValue};
 use super::offsets::Committed;
@@ -65,6 +65,8 @@ message! {
         expires_at: TimestampMs = NO_TIME, 1..=1;
     } tagged {
         0 => topic_id: TopicId = TopicId::ZERO, 4..;
+        // varve's own.
+        1000 => mirror_epoch: Option<LeaderEpoch> = None::<LeaderEpoch>, 4..;
     }
 
     pub struct GroupMetadataKey, versions 2..=2, flexible NEVER {
@@ -155,24 +157,53 @@ impl LogRecord for CoordinatorRecord {
 }
 
 fn encode_committed(committed: &Committed) -> Bytes {
-    let Committed { offset, leader_epoch, metadata, committed_at, expires_at, topic_id } =
-        committed.clone();
+    let Committed {
+        offset,
+        leader_epoch,
+        metadata,
+        committed_at,
+        expires_at,
+        topic_id,
+        mirror_epoch,
+    } = committed.clone();
     let version = match expires_at {
         Some(_) => 1,
         None if topic_id == TopicId::ZERO => 3,
         None => 4,
     };
     let expires_at = expires_at.unwrap_or(NO_TIME);
-    let value =
-        OffsetCommitValue { offset, leader_epoch, metadata, committed_at, expires_at, topic_id };
+    let value = OffsetCommitValue {
+        offset,
+        leader_epoch,
+        metadata,
+        committed_at,
+        expires_at,
+        topic_id,
+        mirror_epoch,
+    };
     versioned::encode(version, &value)
 }
 
 fn decode_committed(bytes: &[u8]) -> Result<Committed, DecodeError> {
-    let OffsetCommitValue { offset, leader_epoch, metadata, committed_at, expires_at, topic_id } =
-        versioned::decode(bytes)?;
+    let OffsetCommitValue {
+        offset,
+        leader_epoch,
+        metadata,
+        committed_at,
+        expires_at,
+        topic_id,
+        mirror_epoch,
+    } = versioned::decode(bytes)?;
     let expires_at = Some(expires_at).filter(|at| at.0 >= 0);
-    Ok(Committed { offset, leader_epoch, metadata, committed_at, expires_at, topic_id })
+    Ok(Committed {
+        offset,
+        leader_epoch,
+        metadata,
+        committed_at,
+        expires_at,
+        topic_id,
+        mirror_epoch,
+    })
 }
 
 fn decode_group(bytes: &[u8]) -> Result<GroupMetadata, RecordError> {

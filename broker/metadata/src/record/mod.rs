@@ -28,7 +28,7 @@ pub use history::{
     FormerRetentionRecord, HideTopicRecord, HistoryRecord, ReleaseRecord, RestoreTopicRecord,
     TrimRecord,
 };
-pub use mirrors::{MirrorSourceRecord, MirrorStateRecord};
+pub use mirrors::{MirrorAclRecord, MirrorRuleRecord, MirrorSourceRecord, MirrorStateRecord};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
 pub use security::{AclRecord, QuotaRecord, RoleMemberRecord, SecretRecord};
 pub use tiering::RemoteLogRecord;
@@ -165,6 +165,8 @@ records! {
         Erasure(Erasure),
         MirrorSource(MirrorSourceRecord),
         MirrorState(MirrorStateRecord),
+        MirrorRule(MirrorRuleRecord),
+        MirrorAcl(MirrorAclRecord),
     }
 }
 

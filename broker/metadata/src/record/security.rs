@@ -50,6 +50,7 @@ impl RecordKind for AclRecord {
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         Arc::make_mut(&mut image.security.acls).set(&self.acl, self.is_present);
+        image.security.copied_acls.remove(&self.acl);
         Ok(())
     }
 }

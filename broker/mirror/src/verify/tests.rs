@@ -48,7 +48,8 @@ async fn compared(
     mut mirror: Memory,
     is_compacted: bool,
 ) -> Result<i64, Difference> {
-    let comparison = Comparison { is_compacted, keys_max: 2, limits: DecompressLimits::default() };
+    let comparison =
+        Comparison { cut: None, is_compacted, keys_max: 2, limits: DecompressLimits::default() };
     match verify(&mut source, &mut mirror, comparison).await.unwrap() {
         Verdict::Equal { end, .. } => Ok(end.0),
         Verdict::Different(difference) => Err(difference),

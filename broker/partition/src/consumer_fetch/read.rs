@@ -191,7 +191,7 @@ fn read_one(
         ..PartitionData::default()
     };
     // The client may have read further in the source.
-    if requested.fetch_offset > high_watermark && handle.mirror().is_some() {
+    if requested.fetch_offset > high_watermark && handle.is_mirror() {
         return data;
     }
     match diverging_epoch(reader, requested) {
@@ -265,8 +265,11 @@ fn diverging_epoch(
         return Ok(None);
     }
     let last_fetched = LeaderEpoch(requested.last_fetched_epoch);
-    if handle.mirror().is_some_and(|mirror| mirror.is_source_epoch(last_fetched)) {
-        return Ok(None);
+    // Clients know the error of OffsetForLeaderEpoch only there.
+    let source_end = handle.end_of_source_epoch(last_fetched);
+    if let Some(end) = source_end.map_err(|_| ErrorCode::NotLeaderOrFollower)? {
+        let diverging = EpochEndOffset { epoch: last_fetched.0, end_offset: end.0 };
+        return Ok((end < requested.fetch_offset).then_some(diverging));
     }
     let found = handle.reader().end_offset_for_epoch(last_fetched);
     let (epoch, end) = found.ok_or(ErrorCode::OffsetOutOfRange)?;

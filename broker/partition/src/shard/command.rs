@@ -210,6 +210,9 @@ pub enum ProduceError {
     /// The batch is not written.
     #[error("the topic is a read-only mirror of another cluster; write to its source")]
     Mirror,
+    /// The batch is not written.
+    #[error("the mirror is being promoted; send the batch again")]
+    Promoting,
     /// The owner may hold no more producer state on this broker. The batch is not written.
     #[error(
         "this user starts new producers too quickly for the broker's memory; send the batch again, \
@@ -240,6 +243,7 @@ impl From<AppendRejection> for ProduceError {
             AppendRejection::NotEnoughReplicasAfterAppend => Self::NotEnoughReplicasAfterAppend,
             AppendRejection::LoadingProducers => Self::LoadingProducers,
             AppendRejection::Mirror => Self::Mirror,
+            AppendRejection::Promoting => Self::Promoting,
         }
     }
 }

@@ -47,7 +47,8 @@ pub fn produce_error(error: &ProduceError) -> ErrorCode {
         // librdkafka does not retry THROTTLING_QUOTA_EXCEEDED.
         ProduceError::ProducerMemoryFull
         | ProduceError::TooManyProducers
-        | ProduceError::Mirror => ErrorCode::NotEnoughReplicas,
+        | ProduceError::Mirror
+        | ProduceError::Promoting => ErrorCode::NotEnoughReplicas,
         ProduceError::LoadingProducers => ErrorCode::KafkaStorageError,
         // Clients retry this code after a backoff with the same broker, which is right for a full
         // queue.

@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 use tokio::sync::mpsc;
 use varve_budget::Owner;
 use varve_metadata::topic_config::PartitionConfig;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::mirror::MirrorState;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
@@ -22,6 +23,7 @@ use varve_replication::{
 use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::metrics::{Metrics, TopicMetrics};
 use varve_runtime::{Executor, clock};
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::config::LogConfig;
 use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
 use varve_tier::RemotePartition;
@@ -251,7 +253,29 @@ impl PartitionHandle {
         responded.receive().await.unwrap_or(Err(ReplicateError::RoleChanged))
     }
 
-    /// The state of the partition, if it is a mirror.
+    /// Whether the next offsets of the partition are those of a source.
+    #[must_use]
+    pub fn is_mirror(&self) -> bool {
+        self.mirror().is_some_and(|mirror| mirror.cut_offset().is_none())
+    }
+
+    /// The end of a leader epoch that a client has from the source of a mirror. `None` for other epochs.
+    ///
+    /// Until the promotion, a consumer continues where it is, even if the mirror is behind.
+    ///
+    /// # Errors
+    /// A retriable code while the cut is unknown.
+    pub fn end_of_source_epoch(&self, epoch: LeaderEpoch) -> Result<Option<Offset>, ErrorCode> {
+        let Some(mirror) = self.mirror().filter(|mirror| mirror.is_source_epoch(epoch)) else {
+            return Ok(None);
+        };
+        match mirror.cut.filter(|_| !sabotage::is_on(Sabotage::IgnoreCutForEpochs)) {
+            Some(cut) => cut.offset.map(Some).ok_or(ErrorCode::LeaderNotAvailable),
+            None => Ok(Some(Offset(i64::MAX))),
+        }
+    }
+
+    /// The state of the partition, if it is a mirror or a promoted one.
     #[must_use]
     pub fn mirror(&self) -> Option<MirrorState> {
         self.shared.role.load().mirror

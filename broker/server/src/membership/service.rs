@@ -33,9 +33,9 @@ use varve_protocol::messages::{
     QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest,
 };
 use varve_protocol::messages::{
-    AlterHistoryRequest, AlterMirrorsRequest, CommitRemoteLogsRequest, FetchCopiesRequest,
-    FetchCopiesResponse, ReportLogsRequest, RestoreOffsetsRequest, StepDownRequest,
-    StepDownResponse,
+    AlterHistoryRequest, AlterMirrorsRequest, CommitRemoteLogsRequest, CopyOffsetsRequest,
+    FetchCopiesRequest, FetchCopiesResponse, ListMirrorEndsRequest, ReportLogsRequest,
+    RestoreOffsetsRequest, StepDownRequest, StepDownResponse,
 };
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition,
@@ -213,10 +213,13 @@ impl InternalService {
             | ApiKey::AppendDeadLetters
             | ApiKey::ResumeDeadLetters
             | ApiKey::RestoreOffsets
+            | ApiKey::CopyOffsets
                 if self.host.image().broker(peer.broker).is_none() =>
             {
                 Err(format!("broker {} is not registered", peer.broker))
             }
+            ApiKey::CopyOffsets => self.on_copy_offsets(incoming),
+            ApiKey::ListMirrorEnds => self.on_list_mirror_ends(incoming),
             ApiKey::RestoreOffsets => self.on_restore_offsets(incoming),
             ApiKey::StoreWindows => {
                 super::share_requests::on_store_windows(self.parts.broker.clone(), incoming)
@@ -605,6 +608,26 @@ impl InternalService {
         Ok(later(async move {
             let response = crate::mirroring::decide_edits(&metadata, peer.broker, request).await;
             respond::<AlterMirrorsRequest>(header, &response)
+        }))
+    }
+
+    fn on_copy_offsets(&self, incoming: IncomingRequest) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: CopyOffsetsRequest = incoming.decode()?;
+        let broker = self.parts.broker.clone();
+        Ok(later(async move {
+            let response = crate::mirroring::store_copies(&*started(broker).await?, &request).await;
+            respond::<CopyOffsetsRequest>(header, &response)
+        }))
+    }
+
+    fn on_list_mirror_ends(&self, incoming: IncomingRequest) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: ListMirrorEndsRequest = incoming.decode()?;
+        let broker = self.parts.broker.clone();
+        Ok(later(async move {
+            let response = crate::mirroring::list_ends(&*started(broker).await?, &request);
+            respond::<ListMirrorEndsRequest>(header, &response)
         }))
     }
 

@@ -3,12 +3,18 @@
 use std::time::Duration;
 
 use varve_controller::AlterMirrors;
+use varve_mirror::Failure;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::alter_mirrors::MirrorEdit;
 use varve_protocol::messages::{AlterMirrorsRequest, AlterMirrorsResponse};
 use varve_protocol::vocabulary::BrokerId;
 
 use crate::broker::Broker;
 use crate::metadata_log::MetadataHandle;
+
+/// In one entry of the metadata log.
+const EDITS_MAX: usize = 2_000;
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// On the controller.
 pub(crate) async fn decide_edits(
@@ -34,6 +40,22 @@ pub(crate) async fn decide_edits(
         },
         Err(code) => AlterMirrorsResponse { error_code: code.code(), ..Default::default() },
     }
+}
+
+/// Commits the edits of this broker itself.
+///
+/// # Errors
+/// The first rejection, or the failure of the request.
+pub(super) async fn commit_edits(broker: &Broker, edits: Vec<MirrorEdit>) -> Result<(), Failure> {
+    let mut rejection = None;
+    for part in edits.chunks(EDITS_MAX) {
+        let request = AlterMirrorsRequest { edits: part.to_vec(), ..Default::default() };
+        let sent = send_edits(broker, request, COMMIT_TIMEOUT).await;
+        let rejections =
+            sent.map_err(|code| Failure::Request(format!("the controller responds with {code}")))?;
+        rejection = rejection.or(rejections.into_iter().flatten().next());
+    }
+    rejection.map_or(Ok(()), |text| Err(Failure::Request(text)))
 }
 
 /// Returns why each edit is rejected, once this broker has applied the others.

@@ -14,10 +14,11 @@ use varve_protocol::vocabulary::{MonotonicMs, TopicId};
 use varve_runtime::clock;
 
 use super::SCAN_INTERVAL;
-use super::cleanup::follow_cleanup;
+use super::cuts::finish_promotions;
 use super::led::Led;
 use super::local_side::verify_all;
 use super::round::Round;
+use super::sync::run_while_controller;
 use crate::broker::Broker;
 
 /// How often the file of the source is read.
@@ -52,7 +53,12 @@ pub(super) struct LedTopic {
 pub(super) async fn run(broker: Arc<Broker>, name: String) {
     let following =
         Following { broker, name, client: tokio::sync::Mutex::default(), topics: Mutex::default() };
-    tokio::join!(following.run_rounds(), verify_all(&following), follow_cleanup(&following));
+    tokio::join!(
+        following.run_rounds(),
+        verify_all(&following),
+        finish_promotions(&following),
+        run_while_controller(&following)
+    );
 }
 
 impl Following {
@@ -122,11 +128,7 @@ impl Following {
         let mut topics = self.topics.lock();
         let mut known = std::mem::take(&mut *topics);
         let mut added = Vec::new();
-        for topic in image.topics() {
-            let Some(source) = topic.source.as_ref().filter(|source| source.name == self.name)
-            else {
-                continue;
-            };
+        for (topic, source) in image.mirrors_of(&self.name).filter(|(topic, _)| topic.is_mirror()) {
             let partitions = topic.topic_id_partitions().zip(&topic.partitions);
             let mut led_count = 0;
             for (name, _) in partitions.filter(|(_, partition)| partition.leader == own) {
@@ -134,7 +136,7 @@ impl Following {
                 added.extend(Led::new(&self.broker, topic, name));
             }
             if led_count > 0 {
-                let total = source.bytes_per_second_max.saturating_mul(led_count);
+                let total = source.options.bytes_per_second_max.saturating_mul(led_count);
                 let bytes_per_second = total.div_ceil(topic.partitions.len() as u64);
                 let former =
                     known.remove(&topic.id).filter(|led| led.bytes_per_second == bytes_per_second);

@@ -147,10 +147,10 @@ impl Drop for Led {
     }
 }
 
-/// The leader epoch, if this broker leads the partition of a mirror that is not halted.
+/// The leader epoch, if this broker leads the partition of a mirror that is neither halted nor promoted.
 pub(super) fn following_epoch(handle: &PartitionHandle) -> Option<LeaderEpoch> {
     let role = handle.role();
-    (role.name == ReplicaRole::Leader && role.mirror?.halt.is_none()).then_some(role.leader_epoch)
+    (role.name == ReplicaRole::Leader && role.mirror?.is_following()).then_some(role.leader_epoch)
 }
 
 pub(super) fn edit(

@@ -8,21 +8,20 @@ use futures_util::future::BoxFuture;
 use varve_mirror::{Bounds, Comparison, Failure, Page, RemoteSide, Side, Verdict, verify};
 use varve_partition::reader::{PartitionReader, ReadRequest};
 use varve_partition::shard::PartitionHandle;
-use varve_protocol::messages::AlterMirrorsRequest;
 use varve_protocol::messages::fetch::AbortedTransaction;
 use varve_protocol::mirror::{HaltReason, MirrorReport, MirrorSource};
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_runtime::spawn;
 
+use super::edits::commit_edits;
 use super::follow::Following;
 use super::led::{edit, following_epoch};
-use super::{note_result, send_edits};
+use super::note_result;
 use crate::broker::Broker;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After an attempt without a result. Each attempt may read the whole partition.
 const RETRY_BACKOFF: Duration = Duration::from_secs(10);
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 const PAGE_BYTES_MAX: usize = 1 << 20;
 /// See [`Comparison::keys_max`].
 const KEY_BYTES: usize = 64;
@@ -52,7 +51,7 @@ fn find_due(
     name: TopicIdPartition,
 ) -> Option<(PartitionHandle, Arc<MirrorSource>)> {
     let handle = following.broker.partitions.get(&name)?;
-    let state = handle.mirror().filter(|state| state.is_unverified() && state.halt.is_none())?;
+    let state = handle.mirror().filter(|state| state.is_unverified() && state.is_following())?;
     let source = following.broker.metadata.load().topic_by_id(name.topic_id)?.source.clone()?;
     (source.name == following.name && handle.high_watermark() >= state.gaps_end)
         .then_some((handle, source))
@@ -70,8 +69,9 @@ async fn verify_one(
     let is_compacted = handle.config().is_some_and(|config| config.cleanup.compact);
     let comparison = Comparison {
         is_compacted: is_compacted || theirs.is_compacted().await?,
-        keys_max: broker.config.memory.mirror_bytes_max().as_usize() / KEY_BYTES,
+        keys_max: broker.mirrors.bytes_max(&broker.config) / KEY_BYTES,
         limits: broker.mirrors.sources.decompress_limits(),
+        cut: None,
     };
     let mut own = LocalSide { broker: Arc::clone(broker), handle: handle.clone() };
     let report = match verify(&mut theirs, &mut own, comparison).await? {
@@ -84,12 +84,7 @@ async fn verify_one(
             MirrorReport::Halt { reason: HaltReason::MissedCleanup }
         }
     };
-    let request =
-        AlterMirrorsRequest { edits: vec![edit(handle, epoch, report)], ..Default::default() };
-    match send_edits(broker, request, COMMIT_TIMEOUT).await {
-        Ok(_) => Ok(()),
-        Err(code) => Err(Failure::Request(format!("the controller responds with {code}"))),
-    }
+    commit_edits(broker, vec![edit(handle, epoch, report)]).await
 }
 
 struct LocalSide {

@@ -5,31 +5,44 @@
 //! - `follow`: one task for each source, which passes partitions between its rounds.
 //! - `round`: one exchange with one broker of the source. `led`: a partition in it.
 //! - `local_side`: reads the mirror for a verification.
+//! - `cuts`: finishes the promotion of a partition.
+//! - `starts`: plans new mirrors.
+//! - `sync`: the rounds of the controller, which copy `offsets` and `settings`, and find `strays`.
 //! - `edits`: sends changes to the controller.
 
-mod cleanup;
+mod cuts;
 mod edits;
 mod follow;
 mod led;
 mod local_side;
+mod offsets;
 mod round;
+mod settings;
 mod sources;
+mod starts;
+mod strays;
+mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use varve_config::BrokerConfig;
 use varve_mirror::{Failure, Lag};
 use varve_partition::shard::PartitionHandle;
 use varve_protocol::codec::Text;
-use varve_protocol::messages::describe_mirrors::{MirrorFailure, MirrorProgress};
+use varve_protocol::messages::describe_mirrors::{MirrorFailure, MirrorProgress, SyncProgress};
 use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
 use varve_runtime::spawn::{self, Thread};
 use varve_runtime::{ThreadKind, clock};
 
 pub(crate) use self::edits::{decide_edits, send_edits};
+pub(crate) use self::offsets::{list_ends, store_copies};
 pub(crate) use self::sources::Sources;
+pub(crate) use self::starts::{Plan, finding, plan_rules, plan_starts};
+pub(crate) use self::sync::sync_now;
 use crate::broker::Broker;
 
 /// A look for mirrors reads all topics, so changes of the metadata wait this long for the next one.
@@ -41,6 +54,10 @@ pub(crate) struct Mirrors {
     pub(crate) sources: Sources,
     /// The partitions that the tasks have. Held for one entry.
     statuses: Mutex<BTreeMap<TopicIdPartition, Status>>,
+    /// By source, while this broker is the controller. Held for one entry.
+    syncs: Mutex<BTreeMap<String, sync::SyncStatus>>,
+    /// The sources that have a thread. They share the memory.
+    source_count: AtomicUsize,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -50,8 +67,6 @@ struct Status {
     failure: Option<(MonotonicMs, Text)>,
     /// The same for the verification.
     unchecked: Option<(MonotonicMs, Text)>,
-    /// The same for the compaction settings.
-    settings: Option<(MonotonicMs, Text)>,
 }
 
 /// Updates a field of [`Status`] after an attempt to do `activity`.
@@ -67,7 +82,23 @@ fn note_result(
 
 impl Mirrors {
     pub(crate) fn new(sources: Sources) -> Self {
-        Self { sources, statuses: Mutex::default() }
+        Self {
+            sources,
+            statuses: Mutex::default(),
+            syncs: Mutex::default(),
+            source_count: AtomicUsize::new(0),
+        }
+    }
+
+    /// The memory for the fetches from one source. Its verification gets as much again.
+    fn bytes_max(&self, config: &BrokerConfig) -> usize {
+        config.memory.mirror_bytes_max().as_usize()
+            / self.source_count.load(Ordering::Relaxed).max(1)
+    }
+
+    /// `None` unless this broker is the controller.
+    pub(crate) fn sync_progress(&self, source: &str) -> Option<SyncProgress> {
+        Some(self.syncs.lock().get(source)?.progress(clock::monotonic()))
     }
 
     /// For a partition that this broker leads.
@@ -75,7 +106,7 @@ impl Mirrors {
         let status = self.statuses.lock().get(&handle.partition()).cloned().unwrap_or_default();
         let end = handle.high_watermark();
         let now = clock::monotonic();
-        let failure = status.failure.or(status.unchecked).or(status.settings);
+        let failure = status.failure.or(status.unchecked);
         MirrorProgress {
             end,
             source_end: status.lag.source_end().unwrap_or(Offset(-1)),
@@ -90,10 +121,9 @@ pub(crate) async fn run(broker: Arc<Broker>) {
     let mut running = BTreeMap::new();
     loop {
         let index = broker.metadata.applied_index();
-        let image = broker.metadata.image();
         let names: BTreeSet<_> =
-            image.topics().filter_map(|topic| Some(topic.source.as_ref()?.name.clone())).collect();
-        drop(image);
+            broker.metadata.image().mirror_sources().into_iter().map(str::to_owned).collect();
+        broker.mirrors.source_count.store(names.len(), Ordering::Relaxed);
         running.retain(|name, _| names.contains(name));
         let mut has_failed = false;
         for name in names {

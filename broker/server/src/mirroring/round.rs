@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use varve_mirror::{
-    Failure, FetchLimits, Link, Located, PartitionMirror, Phase, Position, Source, Step,
+    Edge, Failure, FetchLimits, Link, Located, PartitionMirror, Phase, Position, Source, Step,
 };
 use varve_partition::reader::PartitionReader;
 use varve_protocol::error_code::ErrorCode;
@@ -156,7 +156,7 @@ impl<'a> Round<'a> {
             .collect();
         let ends = if wanted.is_empty() { Vec::new() } else { link.epoch_ends(&wanted).await? };
         let mut ends = ends.into_iter();
-        let starts = link.starts(&positions).await?;
+        let starts = link.offsets(&positions, Edge::Start).await?;
         let found = starts.into_iter().zip(epochs).map(|(start, epoch)| {
             let epoch_end = epoch.and_then(|_| ends.next()).transpose()?;
             Ok((epoch_end, start?))
@@ -194,7 +194,7 @@ impl<'a> Round<'a> {
             return Ok(());
         }
         // A response and its converted copy are in memory together.
-        limits.bytes_max = broker.config.memory.mirror_bytes_max().as_usize() / 2 / group_count;
+        limits.bytes_max = broker.mirrors.bytes_max(&broker.config) / 2 / group_count;
         let positions: Vec<_> =
             due.iter().map(|(index, offset)| position(&self.partitions[*index], *offset)).collect();
         let asked_at = clock::now();

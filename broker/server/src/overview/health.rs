@@ -68,6 +68,9 @@ impl Problem {
             | Condition::NotBackedUp { .. }
             | Condition::BackupHeldBack { .. }
             | Condition::LostRecordsInBackup { .. }
+            | Condition::MirrorHalted { .. }
+            | Condition::MirrorSplit { .. }
+            | Condition::MirrorOffsetsOld { .. }
             | Condition::CertificateExpired { .. }
             | Condition::CertificateExpires { .. }
             | Condition::CertificateUnreadable { .. }

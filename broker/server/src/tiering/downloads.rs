@@ -63,7 +63,7 @@ pub(super) async fn load(
         Err(error) => skip(error).await.map(|()| Continuation::without_manifest(at))?,
     };
     // The next offsets of a mirror are those of its source, which also has the markers.
-    if handle.mirror().is_some() {
+    if handle.is_mirror() {
         continuation.markers.clear();
     }
     let is_after_gap =

@@ -622,8 +622,7 @@ impl Uploader {
         };
         upload.producers_mut().expire(now.wall, expiration_ms, config.producers_max);
         // A load adds no markers to a mirror, so the pointer must not count any.
-        let markers_end =
-            if handle.mirror().is_some() { Offset(0) } else { handle.high_watermark() };
+        let markers_end = if handle.is_mirror() { Offset(0) } else { handle.high_watermark() };
         let log = upload.finish(markers_end).await;
         if log == Err(OwnerError::Empty) {
             *self.is_verified.lock().await = false;
@@ -770,7 +769,7 @@ impl Progress {
             number,
             epoch: at.leader_epoch,
             // A transaction of another cluster may never end here, and must not delay the backups.
-            end: if handle.mirror().is_some() { stable_end(handle) } else { handle.log_end() },
+            end: if handle.is_mirror() { stable_end(handle) } else { handle.log_end() },
         });
         self.requested = (number > 0).then_some(request);
         let log = &at.log;

@@ -139,6 +139,7 @@ impl History {
             DropReason::TooLarge => {
                 matches!(&operation.action, Action::ChangeOffsets { changes } if changes.unlisted > 0)
             }
+            DropReason::Mirror => matches!(operation.action, Action::ChangeMirrors { .. }),
             DropReason::Other => false,
         }
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use varve_client::describe_mirrors::MirrorPartition;
-use varve_client::manage_mirrors::{FROM_START, ManageMirrorsRequest, MirrorAction};
-use varve_client::mirror::HaltReason;
+use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction};
+use varve_client::mirror::{HaltReason, MirrorOptions};
 use varve_client::{
     Admin, BackupSource, Client, CommitPolicy, ConfigChange, ConfigResource, ErrorCode,
     NewPartitions, NewTopic, OffsetSpec, Producer, ProducerRecord, TopicPartition, Undo,
@@ -60,13 +60,7 @@ fn with_sites(settings: &[(&str, &str)], test: impl AsyncFn(Sites)) {
 
 fn request(action: MirrorAction) -> ManageMirrorsRequest {
     let topics = vec!["orders".to_owned()];
-    ManageMirrorsRequest {
-        action,
-        source: "east".to_owned(),
-        topics,
-        from_ms: FROM_START,
-        bytes_per_second_max: None,
-    }
+    ManageMirrorsRequest { action, source: "east".to_owned(), topics, ..Default::default() }
 }
 
 fn orders() -> ConfigResource {
@@ -84,7 +78,7 @@ async fn offset(admin: &Admin, spec: OffsetSpec) -> i64 {
 
 impl Sites {
     async fn order(&self, action: MirrorAction) {
-        assert_eq!(self.admin.manage_mirrors(None, &request(action)).await.unwrap(), []);
+        assert_eq!(self.admin.manage_mirrors(None, &request(action)).await.unwrap().findings, []);
     }
 
     async fn wait_for(
@@ -94,7 +88,7 @@ impl Sites {
     ) -> Vec<MirrorPartition> {
         let mut found = Vec::new();
         for _ in 0..900 {
-            let mirrors = self.admin.describe_mirrors().await.unwrap_or_default();
+            let mirrors = self.admin.describe_mirrors().await.unwrap_or_default().mirrors;
             found = mirrors.into_iter().flat_map(|mirror| mirror.partitions).collect();
             if !found.is_empty() && is_so(&found) {
                 return found;
@@ -121,7 +115,8 @@ impl Sites {
     async fn compare(&self, is_compacted: bool) -> Verdict {
         let mut source = RemoteSide::new(Source::new(self.client.clone()), "orders", 0);
         let mut mirror = RemoteSide::new(Source::new(self.target.client().await), "orders", 0);
-        let comparison = Comparison { is_compacted, keys_max: 100, limits: Default::default() };
+        let comparison =
+            Comparison { is_compacted, keys_max: 100, limits: Default::default(), cut: None };
         verify(&mut source, &mut mirror, comparison).await.unwrap()
     }
 
@@ -164,7 +159,7 @@ fn records_and_transactions_keep_their_offsets_through_faults_of_both_clusters()
         send(&sites.producer, 0..20).await;
         sites.order(MirrorAction::Start).await;
         let repeated = sites.admin.manage_mirrors(None, &request(MirrorAction::Start)).await;
-        assert!(matches!(&repeated.unwrap()[..], [warning] if !warning.is_error));
+        assert!(matches!(&repeated.unwrap().findings[..], [warning] if !warning.is_error));
         let transactional =
             sites.client.producer().transactional_id("writer").build().await.unwrap();
         for round in 0..6 {
@@ -422,7 +417,7 @@ fn a_start_after_the_last_record_copies_only_new_ones() {
         send(&sites.producer, 0..5).await;
         let from_ms = sites.source.wall_ms() + 60_000;
         let start = ManageMirrorsRequest { from_ms, ..request(MirrorAction::Start) };
-        assert_eq!(sites.admin.manage_mirrors(None, &start).await.unwrap(), []);
+        assert_eq!(sites.admin.manage_mirrors(None, &start).await.unwrap().findings, []);
         send(&sites.producer, 5..6).await;
         sites.check_equal(false).await;
         assert_eq!(sites.values(1).await, ["5"]);
@@ -438,10 +433,10 @@ fn the_rate_is_limited() {
             producer.send(ProducerRecord::new("orders", vec![0; 1_000])).await.unwrap();
         }
         let start = ManageMirrorsRequest {
-            bytes_per_second_max: Some(10_000),
+            options: MirrorOptions { bytes_per_second_max: 10_000, ..Default::default() },
             ..request(MirrorAction::Start)
         };
-        assert_eq!(sites.admin.manage_mirrors(None, &start).await.unwrap(), []);
+        assert_eq!(sites.admin.manage_mirrors(None, &start).await.unwrap().findings, []);
         let began = sites.target.now();
         sites.check_equal(false).await;
         let took = sites.target.now() - began;

@@ -18,7 +18,7 @@ use super::super::commit::{Commit, CommitOffset};
 use super::super::effect::Response;
 use super::super::group::Group;
 use super::super::names::GroupType;
-use super::super::offsets::Positions;
+use super::super::offsets::{Positions, mirror_epoch};
 use super::super::pending::Pending;
 use super::positions::commit_append;
 use super::removal::tombstone;
@@ -211,6 +211,7 @@ impl Coordinator {
                     offset: Offset(change.old),
                     leader_epoch: change.old_leader_epoch,
                     metadata: change.old_metadata.clone(),
+                    mirror_epoch: mirror_epoch(topic, change.partition),
                 });
             }
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate, WindowVersion};
-use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::group::ModernGroup;
@@ -25,6 +25,11 @@ impl ModernGroup {
 
     pub(crate) fn start_of(&self, partition: TopicIdPartition) -> Option<i64> {
         self.windows.get(&partition).map(|stored| stored.window.start_offset())
+    }
+
+    /// Whether a leader has opened the window since this leader epoch.
+    pub(crate) fn is_opened_since(&self, partition: TopicIdPartition, epoch: LeaderEpoch) -> bool {
+        self.windows.get(&partition).is_some_and(|stored| stored.version.leader_epoch >= epoch.0)
     }
 
     /// The topics that the group has read. Their partitions without a window start at the first record.

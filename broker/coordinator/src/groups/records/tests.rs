@@ -13,6 +13,7 @@ fn committed(expires_at: Option<i64>, topic_id: u128) -> Committed {
         committed_at: TimestampMs(1_000),
         expires_at: expires_at.map(TimestampMs),
         topic_id: TopicId(topic_id),
+        mirror_epoch: None,
     }
 }
 

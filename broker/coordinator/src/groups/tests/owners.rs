@@ -66,6 +66,7 @@ fn commit(owner: &str, group_id: &str) -> Commit {
         offset: Offset(1),
         leader_epoch: -1,
         metadata: String::new(),
+        mirror_epoch: None,
     };
     Commit {
         owner: user(owner),

@@ -513,6 +513,7 @@ fn commit_request(
             offset: Offset(offset),
             leader_epoch: -1,
             metadata: String::new(),
+            mirror_epoch: None,
         }],
         retention_ms: None,
         knows_member_epochs: true,

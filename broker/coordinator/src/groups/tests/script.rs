@@ -464,6 +464,7 @@ fn commit_request(mut words: Words<'_>) -> Commit {
             offset: Offset(offset.parse().unwrap()),
             leader_epoch: -1,
             metadata: metadata.to_owned(),
+            mirror_epoch: None,
         }
     });
     Commit {

@@ -451,6 +451,7 @@ fn commit_request(group: u64, offset: i64) -> Commit {
             offset: Offset(offset),
             leader_epoch: -1,
             metadata: "x".repeat(usize::try_from(offset % 300).unwrap()),
+            mirror_epoch: None,
         }],
         retention_ms: None,
         knows_member_epochs: true,

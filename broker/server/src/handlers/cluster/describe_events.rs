@@ -66,6 +66,7 @@ impl Handler for DescribeEventsRequest {
 fn concerns(image: &MetadataImage, gate: &Gate, event: &Event, name: &str) -> bool {
     let has_changed = |operation: &Arc<AdminOperation>| match &operation.action {
         Action::ChangeOffsets { changes } => changes.topics.iter().any(|topic| topic.name == name),
+        Action::ChangeMirrors { topics, .. } => topics.iter().any(|topic| topic == name),
         _ => image.topic(name).is_some_and(|topic| topic.former_retention(operation.id).is_some()),
     };
     let operation = event.operation.and_then(|id| image.history().get(id));

@@ -1,40 +1,34 @@
 //! ManageMirrors and DescribeMirrors (varve's own APIs).
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use varve_controller::check_mirror_start;
-use varve_metadata::topic_config::{ConfigEdit, ConfigMap, alter_topic_configs};
+use parking_lot::Mutex;
+use tokio::time::timeout;
 use varve_metadata::{TopicImage, check_topic_name, is_internal_topic};
-use varve_mirror::{Failure, Inspection, inspect};
+use varve_mirror::{Failure, compile_pattern};
 use varve_protocol::acl::{Operation, Resource};
-use varve_protocol::codec::Text;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
-use varve_protocol::messages::describe_mirrors::{MirrorDescription, MirrorPartition};
-use varve_protocol::messages::manage_mirrors::{
-    FROM_START, MirrorAction, MirrorFinding, TOPICS_MAX,
+use varve_protocol::messages::describe_mirrors::{
+    MirrorDescription, MirrorPartition, SourceDescription,
 };
+use varve_protocol::messages::manage_mirrors::{FROM_START, MirrorAction, TOPICS_MAX};
 use varve_protocol::messages::{
     AlterMirrorsRequest, DescribeMirrorsRequest, DescribeMirrorsResponse, ManageMirrorsRequest,
     ManageMirrorsResponse,
 };
-use varve_protocol::mirror::MirrorSource;
 use varve_protocol::release::ClusterVersion;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::mirroring::send_edits;
+use crate::mirroring::{Plan, finding, plan_rules, plan_starts, send_edits, sync_now};
 use crate::security::Denial;
 
 /// Together, these end before a client's default timeout.
-const INSPECTION_TIMEOUT: Duration = Duration::from_secs(20);
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
-/// A check connects to all brokers of a source at once.
-const SOURCE_BROKERS_MAX: usize = 1_000;
 
 impl Handler for ManageMirrorsRequest {
     /// Each broker has its own file and its own way to a source.
@@ -42,7 +36,7 @@ impl Handler for ManageMirrorsRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         match context.remotely(Box::pin(manage(broker, context, &self))).await {
-            Ok(findings) => ManageMirrorsResponse { findings, ..Default::default() },
+            Ok(response) => response,
             Err(Denial { code, message }) => {
                 context.note_error(code);
                 ManageMirrorsResponse {
@@ -59,44 +53,87 @@ impl Handler for DescribeMirrorsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let describe = |topic: &Arc<TopicImage>| {
-            let source = topic.source.as_deref()?;
-            context.gate.shows(Operation::Describe, Resource::topic(&topic.name)).then_some(())?;
-            let partitions =
-                topic.topic_id_partitions().zip(&topic.partitions).map(|(name, partition)| {
-                    let led = broker.partitions.get(&name).filter(|handle| handle.is_leader());
-                    MirrorPartition {
-                        state: partition.mirror.unwrap_or_default(),
-                        progress: led.map(|handle| broker.mirrors.progress(&handle)),
-                    }
-                });
-            let partitions = partitions.collect();
-            Some(MirrorDescription {
-                name: topic.name.to_string(),
-                source: source.clone(),
-                partitions,
-            })
-        };
-        let mut mirrors: Vec<_> = broker.metadata.image().topics().filter_map(describe).collect();
+        let shows = |resource: Resource<'_>| context.gate.shows(Operation::Describe, resource);
+        let image = broker.metadata.image();
+        let shown = image
+            .topics()
+            .filter(|topic| topic.source.is_some() && shows(Resource::topic(&topic.name)));
+        let mut mirrors: Vec<_> = shown.filter_map(|topic| describe(broker, topic)).collect();
         mirrors.sort_by(|one, other| one.name.cmp(&other.name));
-        DescribeMirrorsResponse { mirrors, ..Default::default() }
+        // The failures of a source name its topics and groups.
+        let sees_all = context.gate.shows(Operation::Alter, Resource::CLUSTER);
+        let describe_source = |name: &str| {
+            let rules = image.mirror_rules().filter(|rule| rule.source == name);
+            let mut sync = broker.mirrors.sync_progress(name);
+            if let Some(sync) = &mut sync {
+                sync.conflicts.retain(|group| shows(Resource::group(group)));
+                sync.failures.retain(|_| sees_all);
+            }
+            SourceDescription {
+                name: name.to_owned(),
+                patterns: rules.map(|rule| rule.pattern.clone()).collect(),
+                sync,
+            }
+        };
+        let sources = image.mirror_sources().into_iter().map(describe_source).collect();
+        DescribeMirrorsResponse { mirrors, sources, ..Default::default() }
     }
+}
+
+fn describe(broker: &Broker, topic: &TopicImage) -> Option<MirrorDescription> {
+    let partitions = topic.mirror_states().map(|(name, state)| {
+        let led = broker.partitions.get(&name).filter(|handle| handle.is_leader());
+        MirrorPartition { state, progress: led.map(|handle| broker.mirrors.progress(&handle)) }
+    });
+    Some(MirrorDescription {
+        name: topic.name.to_string(),
+        topic_id: topic.id,
+        source: topic.source.as_deref()?.clone(),
+        partitions: partitions.collect(),
+    })
 }
 
 async fn manage(
     broker: &Broker,
     context: &RequestContext,
     request: &ManageMirrorsRequest,
-) -> Result<Vec<MirrorFinding>, Denial> {
-    let rejected =
-        |code, message: &dyn Display| Denial { code, message: Some(message.to_string()) };
-    let invalid = |message: &dyn Display| rejected(ErrorCode::InvalidRequest, message);
-    if request.topics.len() > TOPICS_MAX || request.from_ms < FROM_START {
+) -> Result<ManageMirrorsResponse, Denial> {
+    check(broker, request)?;
+    let planned = plan(broker, request).await;
+    let Plan { edits, mut findings, topics } =
+        planned.map_err(|failure| invalid(&format_args!("failed to use the source: {failure}")))?;
+    if !request.validate_only && !edits.is_empty() {
+        let (names, edits): (Vec<_>, _) = edits.into_iter().unzip();
+        let sent = send_edits(
+            broker,
+            AlterMirrorsRequest { actor: context.actor(), edits },
+            COMMIT_TIMEOUT,
+        )
+        .await;
+        let rejections = sent.map_err(|code| {
+            rejected(code, &"the controller has not confirmed the change; repeat it")
+        })?;
+        for (name, rejection) in names.iter().zip(rejections) {
+            findings.extend(rejection.map(|text| finding(name, true, &text)));
+        }
+    }
+    Ok(ManageMirrorsResponse { findings, topics, ..Default::default() })
+}
+
+fn check(broker: &Broker, request: &ManageMirrorsRequest) -> Result<(), Denial> {
+    let has_patterns = matches!(request.action, MirrorAction::AddRules | MirrorAction::RemoveRules);
+    let count_max = match request.action.inspects() || has_patterns {
+        true => TOPICS_MAX,
+        false => TOPICS_MAX.max(broker.metadata.load().partition_count()),
+    };
+    if request.topics.len().max(request.topic_ids.len()) > count_max || request.from_ms < FROM_START
+    {
         return Err(invalid(&format_args!(
-            "a request has up to {TOPICS_MAX} topics, and a time after 1970"
+            "this request has up to {count_max} topics, and a time after 1970"
         )));
     }
-    for topic in &request.topics {
+    compile_pattern(&request.options.groups).map_err(|failure| invalid(&failure))?;
+    for topic in request.topics.iter().filter(|_| !has_patterns) {
         check_topic_name(topic)
             .map_err(|error| rejected(ErrorCode::InvalidTopicException, &error))?;
         // Kafka would create it for a lookup.
@@ -110,115 +147,70 @@ async fn manage(
     if broker.metadata.load().cluster_version() < ClusterVersion::MIRRORS {
         return Err(invalid(&varve_controller::MirrorError::OldClusterVersion));
     }
-    let mut findings = Vec::new();
-    let topics = request.topics.iter().cloned();
-    let bytes_per_second_max = request.bytes_per_second_max;
-    let edits: Vec<_> = match request.action {
-        MirrorAction::Pause => {
-            topics.map(|topic| (topic.clone(), MirrorEdit::Pause { topic })).collect()
-        }
-        MirrorAction::Resume => topics
-            .map(|topic| (topic.clone(), MirrorEdit::Resume { topic, bytes_per_second_max }))
-            .collect(),
-        MirrorAction::Check | MirrorAction::Start => {
-            let planned = tokio::time::timeout(
-                INSPECTION_TIMEOUT,
-                plan_starts(broker, request, &mut findings),
-            );
-            let late =
-                Failure::Request(format!("it has not responded within {INSPECTION_TIMEOUT:?}"));
-            let planned = planned.await.unwrap_or(Err(late));
-            planned
-                .map_err(|failure| invalid(&format_args!("failed to use the source: {failure}")))?
-        }
+    Ok(())
+}
+
+async fn plan(broker: &Broker, request: &ManageMirrorsRequest) -> Result<Plan, Failure> {
+    let for_each = |edit: &dyn Fn(String) -> MirrorEdit| Plan {
+        edits: request.topics.iter().map(|topic| (topic.clone(), edit(topic.clone()))).collect(),
+        ..Plan::default()
     };
-    if request.action == MirrorAction::Check || edits.is_empty() {
-        return Ok(findings);
-    }
-    let (topics, edits): (Vec<_>, _) = edits.into_iter().unzip();
-    let sent =
-        send_edits(broker, AlterMirrorsRequest { actor: context.actor(), edits }, COMMIT_TIMEOUT)
-            .await;
-    let rejections = sent.map_err(|code| {
-        rejected(code, &"the controller has not confirmed the change; repeat it")
-    })?;
-    for (topic, rejection) in topics.iter().zip(rejections) {
-        findings.extend(rejection.map(|text| finding(topic, true, &text)));
-    }
-    Ok(findings)
-}
-
-/// Returns an edit for each topic without an error.
-async fn plan_starts(
-    broker: &Broker,
-    request: &ManageMirrorsRequest,
-    findings: &mut Vec<MirrorFinding>,
-) -> Result<Vec<(String, MirrorEdit)>, Failure> {
-    let sources = &broker.mirrors.sources;
-    let source = sources.read(&request.source).await?.settings.connect().await?;
-    let names: Vec<_> = request.topics.iter().map(String::as_str).collect();
-    let located = source.locate(&names).await?;
-    if located.brokers.len() > SOURCE_BROKERS_MAX {
-        return Err(Failure::Incomplete);
-    }
-    let links = join_all(located.brokers.iter().map(|id| source.link(*id))).await;
-    let links = located.brokers.iter().zip(links).map(|(id, link)| Ok((*id, link?)));
-    let links = links.collect::<Result<BTreeMap<_, _>, Failure>>()?;
-    let inspecting = names
-        .iter()
-        .map(|name| inspect(&source, &located, &links, name, request.from_ms, sources.bytes_max));
-    let mut edits = Vec::new();
-    for (name, inspected) in names.iter().zip(join_all(inspecting).await) {
-        let Inspection { topic_id, settings, partitions, warnings } = match inspected {
-            Ok(inspection) => inspection,
-            Err(risk) => {
-                findings.push(finding(name, true, &risk));
-                continue;
-            }
-        };
-        let source = MirrorSource {
-            name: request.source.clone(),
-            cluster_id: located.cluster_id.clone(),
-            topic: (*name).to_owned(),
-            topic_id,
-            bytes_per_second_max: request.bytes_per_second_max.unwrap_or(0),
-        };
-        match check_mirror_start(&broker.metadata.image(), &source) {
-            Ok(false) => {}
-            Ok(true) => {
-                let text =
-                    "the mirror exists already, and keeps its first offsets and its rate limit";
-                findings.push(finding(name, false, &text));
-            }
-            Err(error) => {
-                findings.push(finding(name, true, &error));
-                continue;
-            }
+    let bytes_per_second_max = request.bytes_per_second_max;
+    Ok(match request.action {
+        MirrorAction::Pause => for_each(&|topic| MirrorEdit::Pause { topic }),
+        MirrorAction::Resume => {
+            for_each(&|topic| MirrorEdit::Resume { topic, bytes_per_second_max })
         }
-        findings.extend(warnings.iter().map(|risk| finding(name, false, risk)));
-        let configs =
-            accepted_settings(broker, settings, |text| findings.push(finding(name, false, &text)));
-        edits.push(((*name).to_owned(), MirrorEdit::Start { source, configs, partitions }));
-    }
-    Ok(edits)
+        MirrorAction::Forget => for_each(&|topic| MirrorEdit::Forget { topic }),
+        MirrorAction::RemoveRules => for_each(&|pattern| MirrorEdit::RemoveRule { pattern }),
+        MirrorAction::Promote => {
+            let edit = MirrorEdit::Promote {
+                topic_ids: request.topic_ids.clone(),
+                promotion: request.promotion,
+            };
+            Plan { edits: vec![(String::new(), edit)], ..Plan::default() }
+        }
+        MirrorAction::Sync if request.validate_only => Plan::default(),
+        MirrorAction::Sync => {
+            let awaited = Mutex::new(None);
+            let on_wait = |cause| *awaited.lock() = Some(cause);
+            let findings = timeout(SOURCE_TIMEOUT, sync_now(broker, request, &on_wait))
+                .await
+                .unwrap_or_else(|_| {
+                    let cause = awaited.lock().take().unwrap_or_else(late);
+                    vec![finding(
+                        "",
+                        true,
+                        &format_args!("failed to copy the offsets of groups: {cause}"),
+                    )]
+                });
+            Plan { findings, ..Plan::default() }
+        }
+        MirrorAction::Start
+        | MirrorAction::Reverse
+        | MirrorAction::Resync
+        | MirrorAction::AddRules => {
+            let planning = async {
+                let source =
+                    broker.mirrors.sources.read(&request.source).await?.settings.connect().await?;
+                match request.action.inspects() {
+                    true => plan_starts(broker, &source, request).await,
+                    false => plan_rules(&source, request).await,
+                }
+            };
+            timeout(SOURCE_TIMEOUT, planning).await.map_err(|_| late())??
+        }
+    })
 }
 
-/// Leaves out the values that this cluster rejects.
-fn accepted_settings(
-    broker: &Broker,
-    mut settings: ConfigMap,
-    mut warn: impl FnMut(String),
-) -> ConfigMap {
-    let image = broker.metadata.image();
-    let layers = broker.metadata.layers(&image);
-    settings.retain(|name, value| {
-        let edits = [ConfigEdit::set(name.clone(), value.clone())];
-        let checked = alter_topic_configs(&ConfigMap::new(), &edits, &layers);
-        checked.map_err(|error| warn(format!("the setting {name} is not copied: {error}"))).is_ok()
-    });
-    settings
+fn late() -> Failure {
+    Failure::Request(format!("it has not responded within {SOURCE_TIMEOUT:?}"))
 }
 
-fn finding(topic: &str, is_error: bool, text: &dyn Display) -> MirrorFinding {
-    MirrorFinding { topic: topic.to_owned(), is_error, text: Text::new(text) }
+fn rejected(code: ErrorCode, message: &dyn Display) -> Denial {
+    Denial { code, message: Some(message.to_string()) }
+}
+
+fn invalid(message: &dyn Display) -> Denial {
+    rejected(ErrorCode::InvalidRequest, message)
 }

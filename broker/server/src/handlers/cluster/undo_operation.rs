@@ -117,7 +117,7 @@ pub(crate) fn check_operation_rights(
             gate.check(AlterConfigs, Resource::CLUSTER)
         }
         Action::ChangeOffsets { changes } => check_offset_rights(gate, image, changes),
-        Action::ChangeAcls { .. } | Action::Other => {
+        Action::ChangeAcls { .. } | Action::ChangeMirrors { .. } | Action::Other => {
             gate.check(Alter, Resource::CLUSTER)?;
             // Like CreateAcls, this is enforced even while denials are only reported.
             let is_allowed = gate.would_allow(Alter, Resource::CLUSTER);

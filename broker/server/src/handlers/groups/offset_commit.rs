@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::mirror_epoch;
 use varve_coordinator::groups::{Commit, CommitOffset};
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
@@ -73,6 +74,7 @@ fn split_rejected(
                         offset: Offset(partition.committed_offset),
                         leader_epoch: partition.committed_leader_epoch,
                         metadata: partition.committed_metadata.clone().unwrap_or_default(),
+                        mirror_epoch: mirror_epoch(topic, partition.partition_index),
                     });
                 }
                 Err(error) => rejections.push(Some(error)),

@@ -237,7 +237,7 @@ async fn check(
 ) -> Result<(PartitionHandle, Offset), ErrorCode> {
     let image = broker.metadata.image();
     let topic = image.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    if topic.is_protected() || topic.source.is_some() {
+    if topic.is_protected() || topic.is_mirror() {
         return Err(ErrorCode::PolicyViolation);
     }
     let partition = PartitionIndex(wanted.partition_index);

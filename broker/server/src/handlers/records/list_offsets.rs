@@ -32,6 +32,8 @@ const LATEST_TIERED: i64 = -5;
 /// The first offset that is not in remote storage yet (KIP-1023).
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
+/// The replica ID of a tool that asks for the log end, which includes uncommitted records.
+const DEBUGGING_REPLICA: i32 = -2;
 /// The first version whose clients support OFFSET_NOT_AVAILABLE.
 const OFFSET_NOT_AVAILABLE_VERSION_MIN: i16 = 5;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,6 +77,8 @@ impl Handler for ListOffsetsRequest {
                     }
                     _ => match isolation {
                         Ok(isolation) => {
+                            let isolation =
+                                Some(isolation).filter(|_| self.replica_id != DEBUGGING_REPLICA);
                             find(broker, context, &topic.name, partition, isolation, deadline).await
                         }
                         Err(code) => Err(code),
@@ -119,7 +123,7 @@ async fn find(
     context: &RequestContext,
     topic: &str,
     wanted: &ListOffsetsPartition,
-    isolation: IsolationLevel,
+    isolation: Option<IsolationLevel>,
     deadline: Instant,
 ) -> Result<TimestampOffset, ErrorCode> {
     let unknown = ErrorCode::UnknownTopicOrPartition;
@@ -139,8 +143,9 @@ async fn find(
     };
     let is_current = handle.is_high_watermark_current();
     let upper = match isolation {
-        IsolationLevel::ReadCommitted => handle.last_stable_offset(),
-        IsolationLevel::ReadUncommitted => handle.high_watermark(),
+        Some(IsolationLevel::ReadCommitted) => handle.last_stable_offset(),
+        None if wanted.timestamp == LATEST => handle.log_end(),
+        Some(IsolationLevel::ReadUncommitted) | None => handle.high_watermark(),
     };
     let epoch = handle.leader_epoch();
     let nothing = TimestampOffset {

@@ -62,9 +62,8 @@ async fn find(
     let name = TopicIdPartition { topic_id, partition };
     let handle = leader_partition(&image, &broker.partitions, &name, wanted.current_leader_epoch)?;
     let epoch = LeaderEpoch(wanted.leader_epoch);
-    // A consumer that comes from the source continues where it is, even if the mirror is behind.
-    if handle.mirror().is_some_and(|mirror| mirror.is_source_epoch(epoch)) {
-        return Ok((epoch, Offset(i64::MAX)));
+    if let Some(end) = handle.end_of_source_epoch(epoch)? {
+        return Ok((epoch, end));
     }
     if epoch == handle.leader_epoch() {
         // The end of the current epoch is the high watermark, where consumers stop reading. It is

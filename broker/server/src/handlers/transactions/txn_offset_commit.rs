@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::mirror_epoch;
 use varve_coordinator::groups::{Commit, CommitOffset, TransactionalCommit, partition_of};
 use varve_metadata::{CONSUMER_OFFSETS, TopicImage};
 use varve_protocol::error_code::ErrorCode;
@@ -99,6 +100,7 @@ fn accept(
         offset: Offset(partition.committed_offset),
         leader_epoch: partition.committed_leader_epoch,
         metadata,
+        mirror_epoch: mirror_epoch(topic, partition.partition_index),
     })
 }
 

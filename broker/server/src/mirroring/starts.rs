@@ -1,0 +1,327 @@
+//! Plans new mirrors: of new topics, of topics that follow in place, and of those that are copied again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use futures_util::future::join_all;
+use varve_controller::{MirrorError, check_mirror_reversal, check_mirror_start};
+use varve_metadata::{MetadataImage, check_topic_name, is_internal_topic};
+use varve_mirror::{Failure, GroupFilter, Inspection, Source, compile_pattern, inspect};
+use varve_protocol::acl::{ANY_USER, USER_PREFIX};
+use varve_protocol::codec::Text;
+use varve_protocol::messages::ManageMirrorsRequest;
+use varve_protocol::messages::alter_mirrors::{MirrorEdit, MirrorStart};
+use varve_protocol::messages::describe_mirrors::{MirrorDescription, MirrorPartition};
+use varve_protocol::messages::manage_mirrors::{MirrorAction, MirrorFinding, TOPICS_MAX};
+use varve_protocol::mirror::{MirrorRule, MirrorSource, Promotion};
+use varve_protocol::vocabulary::TopicId;
+
+use super::edits::commit_edits;
+use super::settings::{remove_rejected, wanted_acls};
+use crate::broker::Broker;
+
+/// A check connects to all brokers of a source at once.
+const SOURCE_BROKERS_MAX: usize = 1_000;
+/// The users that a warning names.
+const LISTED_USERS_MAX: usize = 10;
+
+/// What a request would do.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// With the topic that each concerns.
+    pub(crate) edits: Vec<(String, MirrorEdit)>,
+    pub(crate) findings: Vec<MirrorFinding>,
+    /// The topics that match the rules, or that the other cluster has taken over.
+    pub(crate) topics: Vec<String>,
+}
+
+/// For an action that [inspects](MirrorAction::inspects). It has an edit for each topic without an error.
+///
+/// # Errors
+/// The source is unusable.
+pub(crate) async fn plan_starts(
+    broker: &Broker,
+    source: &Source,
+    request: &ManageMirrorsRequest,
+) -> Result<Plan, Failure> {
+    let names: Vec<_> = request.topics.iter().map(String::as_str).collect();
+    let located = source.locate(&names).await?;
+    if located.brokers.len() > SOURCE_BROKERS_MAX {
+        return Err(Failure::Incomplete);
+    }
+    let links = join_all(located.brokers.iter().map(|id| source.link(*id))).await;
+    let links = located.brokers.iter().zip(links).map(|(id, link)| Ok((*id, link?)));
+    let links = links.collect::<Result<BTreeMap<_, _>, Failure>>()?;
+    let bytes_max = broker.mirrors.sources.bytes_max;
+    let inspecting = names
+        .iter()
+        .map(|name| inspect(source, &located, &links, name, request.from_ms, bytes_max));
+    let inspections = join_all(inspecting).await;
+    // The other cluster proves that it has taken over from this one.
+    let promoted = match request.action {
+        MirrorAction::Start => Vec::new(),
+        _ => source.client().admin().describe_mirrors().await?.mirrors,
+    };
+    let own_id = broker.metadata.load().cluster_id().to_owned();
+    let taken_over = promoted
+        .iter()
+        .filter(|mirror| mirror.source.cluster_id == own_id && mirror.source.promotion.is_some());
+    let mut plan =
+        Plan { topics: taken_over.map(|mirror| mirror.name.clone()).collect(), ..Plan::default() };
+    let mut sources = Vec::new();
+    for (name, inspected) in names.iter().zip(inspections) {
+        let planned = inspected.map_err(|risk| risk.to_string()).and_then(|inspection| {
+            let source = MirrorSource {
+                name: request.source.clone(),
+                cluster_id: located.cluster_id.clone(),
+                topic: (*name).to_owned(),
+                topic_id: inspection.topic_id,
+                options: request.options.clone(),
+                promotion: None,
+            };
+            sources.push(source.clone());
+            let promoted = promoted.iter().find(|mirror| mirror.name == *name);
+            let start = Start { broker, request, source, inspection, promoted };
+            start.plan(&mut plan.findings).map_err(|error| error.to_string())
+        });
+        match planned {
+            Ok(edit) => plan.edits.push(((*name).to_owned(), edit)),
+            Err(error) => plan.findings.push(finding(name, true, &error)),
+        }
+    }
+    if request.action == MirrorAction::Start && request.validate_only {
+        plan.findings.extend(check_groups(source, &sources).await);
+        if request.options.copies_acls {
+            plan.findings.extend(check_acls(broker, source, request).await);
+        }
+    }
+    Ok(plan)
+}
+
+/// One topic that the source can serve.
+struct Start<'a> {
+    broker: &'a Broker,
+    request: &'a ManageMirrorsRequest,
+    source: MirrorSource,
+    inspection: Inspection,
+    /// The mirror with this name in the other cluster.
+    promoted: Option<&'a MirrorDescription>,
+}
+
+impl Start<'_> {
+    fn plan(mut self, findings: &mut Vec<MirrorFinding>) -> Result<MirrorEdit, MirrorError> {
+        let image = self.broker.metadata.image();
+        let name = self.source.topic.clone();
+        let mut replaces = TopicId::ZERO;
+        let exists = check_mirror_start(&image, &self.source, replaces) == Ok(true);
+        if self.request.action != MirrorAction::Start && !exists {
+            let promoted =
+                self.promoted.filter(|mirror| mirror.source.cluster_id == image.cluster_id());
+            let promoted = promoted.ok_or(MirrorError::OtherTopic)?;
+            replaces = promoted.source.topic_id;
+            self.source.options = promoted.source.options.clone();
+            if self.request.action == MirrorAction::Reverse {
+                return self.plan_reversal(&image, promoted);
+            }
+            if promoted.source.promotion.is_none() {
+                return Err(MirrorError::NotTakenOver);
+            }
+        }
+        check_mirror_start(&image, &self.source, replaces)?;
+        if exists && self.request.action == MirrorAction::Start {
+            findings.push(finding(
+                &name,
+                false,
+                &"the mirror exists already, and keeps its first offsets and its options",
+            ));
+        }
+        let Inspection { settings: mut configs, partitions, warnings, .. } = self.inspection;
+        findings.extend(warnings.iter().map(|risk| finding(&name, false, risk)));
+        for (key, error) in remove_rejected(self.broker, &mut configs) {
+            findings.push(finding(
+                &name,
+                false,
+                &format_args!("the setting {key} is not copied: {error}"),
+            ));
+        }
+        Ok(MirrorEdit::Start { source: self.source, configs, partitions, replaces })
+    }
+
+    fn plan_reversal(
+        self,
+        image: &MetadataImage,
+        promoted: &MirrorDescription,
+    ) -> Result<MirrorEdit, MirrorError> {
+        let topic_id = promoted.source.topic_id;
+        check_mirror_reversal(image, &self.source, topic_id)?;
+        let start = |(partition, start): (&MirrorPartition, &MirrorStart)| {
+            Some(MirrorStart { offset: partition.state.cut_offset()?, ..*start })
+        };
+        let starts: Option<Vec<_>> =
+            promoted.partitions.iter().zip(&self.inspection.partitions).map(start).collect();
+        let partitions =
+            match starts.filter(|_| promoted.source.promotion == Some(Promotion::Reversed)) {
+                Some(starts) => starts,
+                None if self.request.validate_only => Vec::new(),
+                None => return Err(MirrorError::NotTakenOver),
+            };
+        Ok(MirrorEdit::Reverse { topic_id, source: self.source, partitions })
+    }
+}
+
+async fn check_groups(source: &Source, mirrors: &[MirrorSource]) -> Option<MirrorFinding> {
+    let filter = GroupFilter::new(mirrors.iter()).ok().filter(|filter| !filter.is_empty())?;
+    let unreadable = |cause: &dyn Display| {
+        let text = format!("failed to read the offsets of groups: {cause}; --groups chooses fewer");
+        Some(finding("", true, &text))
+    };
+    match source.groups(&filter, &[], false).await {
+        Err(failure) => unreadable(&failure),
+        Ok(groups) if groups.is_empty() => {
+            let text = "the source shows no group with offsets of these topics; if it has some, allow Describe on them there";
+            Some(finding("", false, &text))
+        }
+        Ok(groups) => {
+            let (id, failure) =
+                groups.iter().find_map(|group| Some((&group.id, group.offsets.as_ref().err()?)))?;
+            unreadable(&format_args!("group {id:?}: {failure}"))
+        }
+    }
+}
+
+async fn check_acls(
+    broker: &Broker,
+    source: &Source,
+    request: &ManageMirrorsRequest,
+) -> Vec<MirrorFinding> {
+    let originals = match source.acls().await {
+        Ok(originals) => originals,
+        Err(failure) => {
+            return vec![finding("", true, &format_args!("failed to read the ACLs: {failure}"))];
+        }
+    };
+    let image = broker.metadata.image();
+    let names: Vec<_> = request.topics.iter().map(String::as_str).collect();
+    let known = BTreeSet::from_iter(originals.iter().cloned());
+    let wanted = wanted_acls(&image, &request.source, originals, &names);
+    let mut findings = Vec::new();
+    if !wanted.is_subset(&known) {
+        let text = "some ACLs of the source would cover other topics here; each mirror gets its own ACL instead";
+        findings.push(finding("", false, &text));
+    }
+    let users = wanted
+        .iter()
+        .filter(|acl| acl.principal != ANY_USER)
+        .filter_map(|acl| acl.principal.strip_prefix(USER_PREFIX));
+    let missing: BTreeSet<_> =
+        users.filter(|user| !image.security().users.contains_key(*user)).collect();
+    if !missing.is_empty() {
+        let listed = Vec::from_iter(missing.iter().take(LISTED_USERS_MAX));
+        let text = format!(
+            "passwords cannot be copied, and {} users of the ACLs have none here, such as {listed:?}",
+            missing.len()
+        );
+        findings.push(finding("", false, &text));
+    }
+    findings
+}
+
+/// For [`MirrorAction::AddRules`].
+///
+/// # Errors
+/// The source is unusable, or an expression is invalid.
+pub(crate) async fn plan_rules(
+    source: &Source,
+    request: &ManageMirrorsRequest,
+) -> Result<Plan, Failure> {
+    let cluster_id = source.locate(&[]).await?.cluster_id;
+    let rule = |pattern: &String| MirrorRule {
+        source: request.source.clone(),
+        pattern: pattern.clone(),
+        cluster_id: cluster_id.clone(),
+        options: request.options.clone(),
+    };
+    let rules: Vec<_> = request.topics.iter().map(rule).collect();
+    let topics = matching_topics(source, &rules).await?.into_keys().collect();
+    let edits = rules
+        .into_iter()
+        .map(|rule| (rule.pattern.clone(), MirrorEdit::AddRule { rule }))
+        .collect();
+    Ok(Plan { edits, findings: Vec::new(), topics })
+}
+
+/// The topics of the source, each with the first rule that matches it.
+async fn matching_topics<'a>(
+    source: &Source,
+    rules: &'a [MirrorRule],
+) -> Result<BTreeMap<String, &'a MirrorRule>, Failure> {
+    let patterns =
+        rules.iter().map(|rule| compile_pattern(&rule.pattern)).collect::<Result<Vec<_>, _>>()?;
+    let names = source
+        .topics()
+        .await?
+        .into_iter()
+        .filter(|name| check_topic_name(name).is_ok() && !is_internal_topic(name));
+    Ok(names
+        .filter_map(|name| {
+            patterns
+                .iter()
+                .position(|pattern| pattern.is_match(&name))
+                .map(|index| (name, &rules[index]))
+        })
+        .collect())
+}
+
+/// Starts the mirrors that the rules of a source ask for. Does not need the source if it has no rule.
+///
+/// # Errors
+/// The first topic that cannot be mirrored.
+pub(super) async fn apply_rules(
+    broker: &Broker,
+    source: Result<&Source, Failure>,
+    name: &str,
+) -> Result<(), Failure> {
+    let rules: Vec<_> = broker
+        .metadata
+        .image()
+        .mirror_rules()
+        .filter(|rule| rule.source == name)
+        .cloned()
+        .collect();
+    if rules.is_empty() {
+        return Ok(());
+    }
+    let source = source?;
+    let matching = matching_topics(source, &rules).await?;
+    let mut result = Ok(());
+    for rule in &rules {
+        let image = broker.metadata.image();
+        let missing = matching
+            .iter()
+            .filter(|(topic, first)| **first == rule && image.topic(topic).is_none());
+        let missing: Vec<_> = missing.map(|(topic, _)| topic.clone()).collect();
+        for topics in missing.chunks(TOPICS_MAX) {
+            let request = ManageMirrorsRequest {
+                source: name.to_owned(),
+                topics: topics.to_vec(),
+                options: rule.options.clone(),
+                ..Default::default()
+            };
+            let plan = plan_starts(broker, source, &request).await?;
+            let edits: Vec<_> = plan.edits.into_iter().map(|(_, edit)| edit).collect();
+            if edits.iter().any(|edit| matches!(edit, MirrorEdit::Start { source, .. } if source.cluster_id != rule.cluster_id)) {
+                return Err(Failure::OtherCluster);
+            }
+            // Otherwise each further part would cost as many requests, and fail too.
+            commit_edits(broker, edits).await?;
+            if let Some(error) = plan.findings.iter().find(|finding| finding.is_error) {
+                result = Err(Failure::Request(format!("{}: {}", error.topic, error.text)));
+            }
+        }
+    }
+    result
+}
+
+pub(crate) fn finding(topic: &str, is_error: bool, text: &dyn Display) -> MirrorFinding {
+    MirrorFinding { topic: topic.to_owned(), is_error, text: Text::new(text) }
+}
