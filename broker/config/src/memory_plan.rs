@@ -210,7 +210,7 @@ impl MemoryConfig {
         TIERING.within(self.bytes_max)
     }
 
-    /// The memory for the fetches from one source of mirrors. Its verification gets as much again.
+    /// The memory for the fetches from all sources of mirrors. Their verification gets as much again.
     #[must_use]
     pub fn mirror_bytes_max(&self) -> ByteSize {
         MIRROR.within(self.bytes_max)
