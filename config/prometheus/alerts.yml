@@ -332,3 +332,49 @@ groups:
         annotations:
           summary: Group {{ $labels.group }} rebalances continuously.
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varvegrouprebalancing
+
+  # A source can have thousands of mirrors, so most of these alerts fire once for each source.
+  - name: varve-mirrors
+    rules:
+      - alert: VarveMirrorHalted
+        expr: sum by (cluster, source) (varve_mirror_partitions{state="halted"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Cluster {{ $labels.cluster }} has {{ $value }} partitions that no longer follow source {{ $labels.source }}.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvemirrorhalted
+
+      - alert: VarveMirrorLagging
+        expr: max by (cluster, source) (varve_mirror_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Mirrors of source {{ $labels.source }} are {{ $value | humanizeDuration }} behind.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvemirrorlagging
+
+      # A new leader that cannot reach the source has no lag.
+      - alert: VarveMirrorFailing
+        expr: |
+          sum by (cluster, source) (varve_mirror_partitions{state="retrying"}) > 0
+          or sum by (cluster, source) (varve_mirror_failing_tasks) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Cluster {{ $labels.cluster }} fails to copy from source {{ $labels.source }}.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvemirrorfailing
+
+      - alert: VarveMirrorOffsetsOld
+        expr: max by (cluster, source) (varve_mirror_offsets_age_seconds) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: The offsets of groups from source {{ $labels.source }} are {{ $value | humanizeDuration }} old.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvemirroroffsetsold
+
+      - alert: VarveMirrorSplit
+        expr: max by (cluster, source, topic, partition, first_offset) (varve_mirror_stray_last_offset)
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Source {{ $labels.source }} has records after the cut of {{ $labels.topic }}/{{ $labels.partition }},
+            at the offsets {{ $labels.first_offset }} to {{ $value | printf "%.0f" }}.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvemirrorsplit

@@ -420,3 +420,65 @@ tests:
       - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveGroupRebalancing", alertstate="firing"})
         eval_time: 35m
         exp_samples: [{labels: '{cluster="c", group="g", severity="warning"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'varve_mirror_partitions{cluster="c", instance="a", source="east", state="halted"}', values: 2x20}
+      - {series: 'varve_mirror_partitions{cluster="c", instance="a", source="west", state="halted"}', values: 0x20}
+      - {series: 'varve_mirror_partitions{cluster="c", instance="a", source="west", state="paused"}', values: 2x20}
+    alert_rule_test: [{alertname: VarveMirrorHalted, eval_time: 0m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveMirrorHalted", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{cluster="c", source="east", severity="critical"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'varve_mirror_lag_seconds{cluster="c", instance="a", source="east", topic="t"}', values: 90+60x20}
+      - {series: 'varve_mirror_lag_seconds{cluster="c", instance="a", source="west", topic="u"}', values: 1x20}
+    alert_rule_test: [{alertname: VarveMirrorLagging, eval_time: 4m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveMirrorLagging", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{cluster="c", source="east", severity="warning"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'varve_mirror_partitions{cluster="c", instance="a", source="east", state="retrying"}', values: 1x20}
+      - {series: 'varve_mirror_partitions{cluster="c", instance="a", source="west", state="retrying"}', values: 0x20}
+      - {series: 'varve_mirror_failing_tasks{cluster="c", instance="a", source="west"}', values: 1x20}
+      - {series: 'varve_mirror_failing_tasks{cluster="c", instance="a", source="north"}', values: 1 1 0x18}
+    alert_rule_test: [{alertname: VarveMirrorFailing, eval_time: 4m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveMirrorFailing", alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{cluster="c", source="east", severity="warning"}', value: 1}
+          - {labels: '{cluster="c", source="west", severity="warning"}', value: 1}
+
+  - interval: 1m
+    input_series:
+      - {series: 'varve_mirror_offsets_age_seconds{cluster="c", instance="a", source="east"}', values: 0+60x20}
+      - {series: 'varve_mirror_offsets_age_seconds{cluster="c", instance="a", source="west"}', values: 5x20}
+    alert_rule_test: [{alertname: VarveMirrorOffsetsOld, eval_time: 5m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveMirrorOffsetsOld", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{cluster="c", source="east", severity="warning"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'varve_mirror_stray_last_offset{cluster="c", instance="a", source="east", topic="t", partition="3", first_offset="12345678"}', values: _ 12345680x20}
+    alert_rule_test:
+      - {alertname: VarveMirrorSplit, eval_time: 0m, exp_alerts: []}
+      - alertname: VarveMirrorSplit
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {cluster: c, source: east, topic: t, partition: "3", first_offset: "12345678", severity: critical}
+            exp_annotations:
+              summary: Source east has records after the cut of t/3, at the offsets 12345678 to 12345680.
+              runbook_url: file:///usr/share/doc/varve/monitoring.md#varvemirrorsplit
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveMirrorSplit", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{cluster="c", source="east", topic="t", partition="3", first_offset="12345678", severity="critical"}', value: 1}]

@@ -55,6 +55,7 @@ impl Broker {
         }));
         conditions.extend(self.security.conditions());
         conditions.extend(self.remote.conditions());
+        conditions.extend(crate::mirroring::conditions(self));
         conditions
     }
 

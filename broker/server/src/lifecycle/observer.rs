@@ -171,6 +171,7 @@ impl MonitoredBroker for BrokerMonitor {
             broker.memory.write(out);
             broker.budgets.write_metrics(out);
             broker.remote.write_metrics(out);
+            crate::mirroring::write_metrics(broker, out);
             broker.metadata.write_quorum(out);
             broker.write_clock(out);
             broker.write_expiries(out);

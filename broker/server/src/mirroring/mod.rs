@@ -9,6 +9,7 @@
 //! - `starts`: plans new mirrors.
 //! - `sync`: the rounds of the controller, which copy `offsets` and `settings`, and find `strays`.
 //! - `edits`: sends changes to the controller.
+//! - `report`: what operators see.
 
 mod cuts;
 mod edits;
@@ -16,6 +17,7 @@ mod follow;
 mod led;
 mod local_side;
 mod offsets;
+mod report;
 mod round;
 mod settings;
 mod sources;
@@ -40,6 +42,7 @@ use varve_runtime::{ThreadKind, clock};
 
 pub(crate) use self::edits::{decide_edits, send_edits};
 pub(crate) use self::offsets::{list_ends, store_copies};
+pub(crate) use self::report::{conditions, describe, write_metrics};
 pub(crate) use self::sources::Sources;
 pub(crate) use self::starts::{Plan, finding, plan_rules, plan_starts};
 pub(crate) use self::sync::sync_now;

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use varve_metadata::{TopicImage, check_topic_name, is_internal_topic};
+use varve_metadata::{check_topic_name, is_internal_topic};
 use varve_mirror::{Failure, compile_pattern};
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
-use varve_protocol::messages::describe_mirrors::{
-    MirrorDescription, MirrorPartition, SourceDescription,
-};
+use varve_protocol::messages::describe_mirrors::SourceDescription;
 use varve_protocol::messages::manage_mirrors::{FROM_START, MirrorAction, TOPICS_MAX};
 use varve_protocol::messages::{
     AlterMirrorsRequest, DescribeMirrorsRequest, DescribeMirrorsResponse, ManageMirrorsRequest,
@@ -23,7 +21,7 @@ use varve_protocol::release::ClusterVersion;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::mirroring::{Plan, finding, plan_rules, plan_starts, send_edits, sync_now};
+use crate::mirroring::{Plan, describe, finding, plan_rules, plan_starts, send_edits, sync_now};
 use crate::security::Denial;
 
 /// Together, these end before a client's default timeout.
@@ -78,19 +76,6 @@ impl Handler for DescribeMirrorsRequest {
         let sources = image.mirror_sources().into_iter().map(describe_source).collect();
         DescribeMirrorsResponse { mirrors, sources, ..Default::default() }
     }
-}
-
-fn describe(broker: &Broker, topic: &TopicImage) -> Option<MirrorDescription> {
-    let partitions = topic.mirror_states().map(|(name, state)| {
-        let led = broker.partitions.get(&name).filter(|handle| handle.is_leader());
-        MirrorPartition { state, progress: led.map(|handle| broker.mirrors.progress(&handle)) }
-    });
-    Some(MirrorDescription {
-        name: topic.name.to_string(),
-        topic_id: topic.id,
-        source: topic.source.as_deref()?.clone(),
-        partitions: partitions.collect(),
-    })
 }
 
 async fn manage(
