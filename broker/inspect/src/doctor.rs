@@ -48,7 +48,7 @@ pub async fn doctor(admin: &Admin, facts: &Facts) -> Vec<Finding> {
         let near = group.topics.iter().filter(|topic| {
             (0..LOSS_WARNING_MS.min(topic.age_ms)).contains(&topic.time_to_loss_ms)
         });
-        findings.extend(near.map(|topic| time_to_loss(group, topic)));
+        findings.extend(near.map(|topic| time_to_loss(facts, group, topic)));
     }
     let queues = lags.values().flatten().filter(|group| group.is_share()).take(QUEUES_MAX);
     for queue in queues {
@@ -193,7 +193,8 @@ fn filling_disk(
         most.topic,
         size(most.bytes_per_second),
         span(activity.window_ms)
-    ));
+    ))
+    .evidence(facts.mirror_note(most.topic));
     let setting = match retentions[most.topic].is_tiered {
         true => "local.retention.ms",
         false => "the retention",

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use varve_client::activity::{BrokerActivity, Incident};
+use varve_client::describe_mirrors::MirrorDescription;
 use varve_client::{
     Admin, AdminError, ClusterDescription, ClusterEvent, DescribedDenial, ErrorCode, Subject,
     Transition,
@@ -35,6 +36,8 @@ pub struct Facts {
     pub events: Vec<ClusterEvent>,
     /// Of the last two minutes, oldest first.
     pub denials: Vec<DescribedDenial>,
+    /// Sorted by name.
+    pub mirrors: Vec<MirrorDescription>,
     /// Brokers that send heartbeats, but do not respond at their advertised address.
     pub unreachable: BTreeMap<i32, String>,
     /// What could not be checked, and why.
@@ -83,10 +86,11 @@ impl Facts {
             .filter(|broker| !broker.is_fenced)
             .map(|broker| broker.id)
             .collect();
-        let (activity, security, events) = tokio::join!(
+        let (activity, security, events, mirrors) = tokio::join!(
             ask_each(&ids, |id| admin.describe_activity(id, window)),
             ask_each(&ids, |id| admin.describe_security(Some(id))),
             tokio::time::timeout(RESPONSE_TIMEOUT, admin.describe_events(None, 0, EVENTS_MAX)),
+            tokio::time::timeout(RESPONSE_TIMEOUT, admin.describe_mirrors()),
         );
         let mut denials = Vec::new();
         for (id, security) in security {
@@ -107,6 +111,7 @@ impl Facts {
             activity,
             events,
             denials,
+            mirrors: mirrors.ok().and_then(Result::ok).unwrap_or_default().mirrors,
             unreachable: <_>::default(),
         }
     }

@@ -47,7 +47,7 @@ pub(crate) fn quote(name: &str) -> String {
 }
 
 /// Joins the first few items, and counts the others.
-pub(crate) fn some_of(items: impl IntoIterator<Item = impl ToString>) -> String {
+pub fn some_of(items: impl IntoIterator<Item = impl ToString>) -> String {
     const LISTED_MAX: usize = 5;
     let mut items = items.into_iter();
     let listed: Vec<_> = items.by_ref().take(LISTED_MAX).map(|item| item.to_string()).collect();

@@ -125,6 +125,7 @@ pub async fn why_group(
     {
         findings.extend(facts.instabilities(|_| true).chain([undecided]));
     }
+    findings.extend(case.delayed_mirrors());
     findings.extend(case.near_loss(!findings.is_empty()));
     findings.extend(join_denials);
     if !findings.is_empty() {
@@ -340,8 +341,11 @@ impl Case<'_> {
                 .partition(&TopicPartition::new(topic, lag.partition))
                 .is_none_or(|partition| partition.leader.is_some())
         };
+        // A consumer waits beyond the end of a mirror.
         if let Some((topic, partition)) = known().find(|(topic, partition)| {
-            partition.committed > partition.unread.high_watermark && is_led(topic, partition)
+            partition.committed > partition.unread.high_watermark
+                && is_led(topic, partition)
+                && self.facts.source_of(topic).is_none()
         }) {
             let finding = Finding::new("offset-beyond-end", format!("the committed offset of {topic}/{} is beyond the end of its log, so the group skips records", partition.partition))
                 .evidence(format!("it has committed {}, and the log ends at {}", partition.committed, partition.unread.high_watermark));
@@ -371,7 +375,8 @@ impl Case<'_> {
                 "records-deleted",
                 format!("{records} of {topic} were deleted before the group committed them"),
             )
-            .evidence(format!("the offsets of {} are gone", some_of(places)));
+            .evidence(format!("the offsets of {} are gone", some_of(places)))
+            .evidence(self.facts.mirror_note(topic));
             let advice = match self.lag.is_share() {
                 true => {
                     "some of them may have been finished; unless varve history shows a trim, raise the retention"
@@ -499,7 +504,7 @@ impl Case<'_> {
         });
         let mut transactions = Vec::new();
         for at in waiting.take(EXAMINED_MAX).map(name).collect::<Vec<_>>() {
-            transactions.extend(open_transaction(&admin, &at, self.facts.now_ms).await);
+            transactions.extend(open_transaction(&admin, self.facts, &at).await);
         }
         for producer_id in self.lag.pending_producers.iter().take(EXAMINED_MAX) {
             transactions.extend(pending_offsets(&admin, *producer_id, self.facts.now_ms).await);
@@ -510,6 +515,18 @@ impl Case<'_> {
             }
         }
         findings
+    }
+
+    /// For each topic, a mirror that lacks records of its source and at whose end the group waits.
+    fn delayed_mirrors(&self) -> Vec<Finding> {
+        let delays = self.lag.topics.iter().filter_map(|topic| {
+            let mut waiting = topic.partitions.iter().filter(|lag| lag.unread.records == 0);
+            waiting.find_map(|lag| {
+                self.facts.mirror_delay(&TopicPartition::new(&topic.topic, lag.partition))
+            })
+        });
+        let effect = "the group has read all that it has, and waits at its end";
+        delays.take(EXAMINED_MAX).map(|finding| finding.evidence(effect.to_owned())).collect()
     }
 
     /// Corrupt records that the group has reached. It may have committed a little less than it has read.
@@ -565,7 +582,7 @@ impl Case<'_> {
                 plural(partition.failed, "failed record"),
                 partition.partition
             ));
-            let advice = "the topic needs enough in-sync replicas, and a max.message.bytes above the size of a letter without its record; the log of the partition's leader has the error";
+            let advice = "the topic must not be a mirror, and needs enough in-sync replicas, and a max.message.bytes above the size of a letter without its record; the log of the partition's leader has the error";
             return Some(finding.next(advice, self.command("config")));
         }
         let (topic, partition) =
@@ -623,15 +640,17 @@ impl Case<'_> {
         let mut waiting =
             self.lag.partitions().filter(|(_, partition)| partition.unread.records != 0);
         let is_used = |partition| self.lag.rebalances.is_empty() && may_commit(partition);
-        waiting.any(|(_, partition)| !is_used(partition)).then(|| {
-            Finding::new("no-members", "the group has no members")
-                .since(self.lag.state_since_ms)
-                .evidence(self.summary())
-                .next(
-                    "start its consumers, or delete the group if nobody needs it",
-                    self.command("describe"),
-                )
-        })
+        let (topic, _) = waiting.find(|(_, partition)| !is_used(partition))?;
+        let advice = match self.facts.source_of(topic) {
+            Some(source) => format!(
+                "{topic} is a mirror, so its consumers may still run at the source {source}; otherwise start them"
+            ),
+            None => "start its consumers, or delete the group if nobody needs it".to_owned(),
+        };
+        let finding = Finding::new("no-members", "the group has no members")
+            .since(self.lag.state_since_ms)
+            .evidence(self.summary());
+        Some(finding.next(advice, self.command("describe")))
     }
 
     fn stuck_members(&self) -> Vec<Finding> {
@@ -775,7 +794,8 @@ impl Case<'_> {
             false => "each partition has its own member, so make them faster or add partitions"
                 .to_owned(),
         };
-        finding.evidence(self.summary()).next(advice, self.command("describe"))
+        let note = lag.topics.iter().find_map(|topic| self.facts.mirror_note(&topic.topic));
+        finding.evidence(self.summary()).evidence(note).next(advice, self.command("describe"))
     }
 
     /// A group that keeps up loses nothing, also if the retention is short.
@@ -785,13 +805,18 @@ impl Case<'_> {
                 && (has_cause || topic.time_to_loss_ms < topic.age_ms)
         };
         Some(time_to_loss(
+            self.facts,
             self.lag,
             self.lag.topics.iter().filter(is_near).min_by_key(|topic| topic.time_to_loss_ms)?,
         ))
     }
 }
 
-pub(crate) fn time_to_loss(group: &GroupLag, topic: &varve_client::TopicLag) -> Finding {
+pub(crate) fn time_to_loss(
+    facts: &Facts,
+    group: &GroupLag,
+    topic: &varve_client::TopicLag,
+) -> Finding {
     let cause = format!(
         "retention may delete records of {} in {}, which group {} has not read",
         topic.topic,
@@ -804,6 +829,7 @@ pub(crate) fn time_to_loss(group: &GroupLag, topic: &varve_client::TopicLag) -> 
             plural(topic.records, "record"),
             if topic.age_ms < 0 { "an unknown time".to_owned() } else { span(topic.age_ms) }
         ))
+        .evidence(facts.mirror_note(&topic.topic))
         .next(
             "raise retention.ms or retention.bytes until the group has caught up",
             format!("varve topic describe {}", topic.topic),

@@ -34,12 +34,18 @@ pub async fn why_partition(
     partition_count: i32,
 ) -> Vec<Finding> {
     let mut findings = replica_causes(facts, at);
-    findings.extend(rejections(facts, &at.topic));
+    findings.extend(facts.mirror_delay(at));
+    findings.extend(facts.mirror_state(at));
+    // A mirror rejects every batch.
+    if facts.source_of(&at.topic).is_none() {
+        findings.extend(read_only(&client.admin(), facts, at).await);
+        findings.extend(rejections(facts, &at.topic));
+    }
     if facts.partition(at).is_none_or(|partition| partition.leader.is_some()) {
         let admin = client.admin();
         let (bucket, transaction, load) = tokio::join!(
             tokio::time::timeout(CHECK_TIMEOUT, bucket_causes(&admin, facts, at)),
-            open_transaction(&admin, at, facts.now_ms),
+            open_transaction(&admin, facts, at),
             tokio::time::timeout(
                 CHECK_TIMEOUT,
                 uneven_load(client, at, partition_count, facts.now_ms)
@@ -75,7 +81,10 @@ impl Facts {
                 let at = TopicPartition::new(topic, *partition);
                 let leader = self.partition(&at).and_then(|known| known.leader);
                 if leader == Some(id) && is_wanted(&at) {
-                    found.insert(at.clone(), corrupt_records(&at, id).since(incident.since_ms));
+                    found.insert(
+                        at.clone(),
+                        corrupt_records(self, &at, id).since(incident.since_ms),
+                    );
                 }
             }
         }
@@ -148,7 +157,7 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
     findings.into_iter().map(|finding| finding.evidence(state.clone())).collect()
 }
 
-fn corrupt_records(at: &TopicPartition, leader: i32) -> Finding {
+fn corrupt_records(facts: &Facts, at: &TopicPartition, leader: i32) -> Finding {
     let TopicPartition { topic, partition } = at;
     let effect = match &**topic {
         CONSUMER_OFFSETS => "its groups have no coordinator after a restart or an election",
@@ -157,11 +166,15 @@ fn corrupt_records(at: &TopicPartition, leader: i32) -> Finding {
         }
         _ => "consumers stop at these records",
     };
+    let command = match facts.source_of(topic) {
+        Some(_) => format!("varve mirror status {topic}"),
+        None => format!("varve topic discard-corrupt {topic} -p {partition} --dry-run"),
+    };
     Finding::new("corrupt-records", format!("{topic}/{partition} has corrupt records"))
         .evidence(format!("its leader, broker {leader}, cannot read them, so {effect}"))
         .next(
             "start its other replicas; if this stays, see docs/tasks/recovery/corrupt-data.md",
-            format!("varve topic discard-corrupt {topic} -p {partition} --dry-run"),
+            command,
         )
 }
 
@@ -210,6 +223,18 @@ fn follower(facts: &Facts, partition: &PartitionOverview, id: i32) -> Finding {
     )
 }
 
+/// The promotion of a mirror fences its source in this way.
+async fn read_only(admin: &Admin, facts: &Facts, at: &TopicPartition) -> Option<Finding> {
+    // Otherwise the user lacks rights, and the request could cause a denial.
+    let topic = facts.partition(at)?.topic.as_str();
+    let names = [topic];
+    let described = admin.describe_topic_setting(&names, "read.only");
+    let (_, value) = tokio::time::timeout(CHECK_TIMEOUT, described).await.ok()?.ok()?.pop()?;
+    let cause = format!("{topic} has read.only=true, so it rejects producers");
+    let advice = "if a mirror of it was promoted, move the producers to that cluster; otherwise delete the setting";
+    (value.ok()?? == "true").then(|| Finding::new("read-only", cause).next(advice, "varve history"))
+}
+
 /// Batches that a producer cannot send again as they are.
 fn rejections(facts: &Facts, topic: &str) -> Vec<Finding> {
     let finding = facts.incidents(RECENT_MS).filter_map(|(id, incident)| {
@@ -235,8 +260,8 @@ fn rejections(facts: &Facts, topic: &str) -> Vec<Finding> {
 /// The oldest open transaction in a partition, unless it is young.
 pub(crate) async fn open_transaction(
     admin: &Admin,
+    facts: &Facts,
     at: &TopicPartition,
-    now_ms: i64,
 ) -> Option<Finding> {
     let producers =
         tokio::time::timeout(CHECK_TIMEOUT, admin.describe_producers(at)).await.ok()?.ok()?;
@@ -251,7 +276,7 @@ pub(crate) async fn open_transaction(
         .as_ref()
         .and_then(|transaction| transaction.start_ms)
         .unwrap_or(producer.last_timestamp_ms);
-    if now_ms.saturating_sub(since_ms) < TRANSACTION_AGE_MS_MIN {
+    if facts.now_ms.saturating_sub(since_ms) < TRANSACTION_AGE_MS_MIN {
         return None;
     }
     let owner = transaction.as_ref().map_or_else(
@@ -265,9 +290,15 @@ pub(crate) async fn open_transaction(
     let finding = Finding::new("open-transaction", cause).since(since_ms).evidence(format!(
         "they cannot read beyond offset {start}, and uploads to a bucket stop there too"
     ));
-    Some(match transaction {
-        Some(transaction) => advise_abort(finding, &transaction),
-        None => finding.next(
+    Some(match (facts.source_of(&at.topic), transaction) {
+        (Some(source), _) => finding.next(
+            format!(
+                "only the source {source} can end it, and the mirror must then copy its marker"
+            ),
+            format!("varve mirror status {}", at.topic),
+        ),
+        (None, Some(transaction)) => advise_abort(finding, &transaction),
+        (None, None) => finding.next(
             "check whether a coordinator will end it",
             format!("varve txn find-hanging {} --before=-10s", at.topic),
         ),

@@ -1,6 +1,6 @@
 //! `varve mirror status`, and the wait for a first copy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use varve_client::Admin;
@@ -8,6 +8,7 @@ use varve_client::describe_mirrors::{
     DescribeMirrorsResponse, FAILURE_AGE_MS_MIN, MirrorDescription, MirrorHealth, MirrorPartition,
     OFFSETS_AGE_MS_MAX, SourceDescription, SyncProgress,
 };
+use varve_inspect::mirror::{faults, health, longest_lag_ms, total_lag};
 use varve_inspect::units::{plural, span};
 
 use crate::exit::{CliError, EXIT_UNHEALTHY};
@@ -151,19 +152,14 @@ fn topic_table(mirrors: &[MirrorDescription]) -> Table {
     let mut table =
         Table::new(["TOPIC", "SOURCE", "STATE", "PARTITIONS", "LAG", "LAG-SECONDS", "RATE-LIMIT"]);
     for mirror in mirrors {
-        let partitions = || mirror.partitions.iter();
-        let total = partitions()
-            .try_fold(0_i64, |sum, partition| Some(sum.saturating_add(lag(partition)?)));
-        let longest =
-            partitions().try_fold(0, |longest, partition| Some(longest.max(lag_ms(partition)?)));
         let rate = mirror.source.options.bytes_per_second_max;
         table.row([
             mirror.name.as_str().into(),
             mirror.source.name.as_str().into(),
-            state_cell(mirror, partitions().map(MirrorPartition::health).max()),
+            state_cell(mirror, health(mirror)),
             mirror.partitions.len().into(),
-            total.into(),
-            longest.map(|lag_ms| lag_ms / 1_000).into(),
+            total_lag(mirror).into(),
+            longest_lag_ms(mirror).map(|lag_ms| lag_ms / 1_000).into(),
             if rate == 0 { Cell::None } else { Cell::Size(rate) },
         ]);
     }
@@ -191,12 +187,9 @@ fn partition_table(mirrors: &[MirrorDescription]) -> Table {
 /// Prints each fault once for its topic, and the missed records. Only a fault is an error.
 fn print_faults(mirrors: &[MirrorDescription]) -> Result<(), CliError> {
     let mut has_fault = false;
-    for MirrorDescription { name, source, partitions, .. } in mirrors {
-        let mut faults: BTreeMap<String, Vec<i32>> = BTreeMap::new();
-        for (index, partition) in (0..).zip(partitions) {
-            if let Some(fault) = partition.fault(source) {
-                faults.entry(fault).or_default().push(index);
-            }
+    for mirror in mirrors {
+        let name = &mirror.name;
+        for (index, partition) in mirror.partitions.iter().enumerate() {
             let missed = partition.state.missed_start..partition.state.start;
             if !missed.is_empty() {
                 print_note(&format!(
@@ -206,8 +199,8 @@ fn print_faults(mirrors: &[MirrorDescription]) -> Result<(), CliError> {
                 ));
             }
         }
-        has_fault |= !faults.is_empty();
-        for (fault, indexes) in faults {
+        for (fault, indexes) in faults(mirror) {
+            has_fault = true;
             print_note(&format!("error: {name}, partitions {}: {fault}", list_of(&indexes)));
         }
     }

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
+use varve_client::mirror::MirrorSource;
 use varve_client::{
     Admin, AdminError, ConfigEntry, ConfigResource, ConfigSource, OffsetSpec, PartitionDescription,
     RequestError, TopicDescription, TopicPartition,
 };
 use varve_inspect::ask_each;
+use varve_inspect::gather::RESPONSE_TIMEOUT;
 use varve_inspect::units::{setting, size};
 
 use crate::connection::ConnectionArgs;
@@ -57,7 +59,7 @@ pub(super) async fn describe(
     let mut failures = Vec::new();
     let racks = racks(&admin).await;
     let topics = describe_in_full(&admin, &names).await?;
-    let sizes = Sizes::ask(&admin, &topics).await;
+    let (sizes, sources) = tokio::join!(Sizes::ask(&admin, &topics), sources(&admin));
     for (name, described) in topics {
         let topic = match described {
             Ok(topic) => topic,
@@ -80,10 +82,13 @@ pub(super) async fn describe(
         };
         let replicas = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
         let tiers = tier_table(&admin, &topic, &configs).await;
+        let source = sources.get(&name);
+        let mirror_of = source.filter(|source| source.promotion.is_none());
         documents.push(json!({
             "name": topic.name,
             "topic_id": topic.topic_id.to_string(),
             "internal": topic.is_internal,
+            "mirror_of": mirror_of.map(|source| &source.name),
             "partition_count": topic.partitions.len(),
             "replicas": replicas,
             "size": size_bytes,
@@ -95,13 +100,14 @@ pub(super) async fn describe(
         let mut parts = Vec::new();
         if all || arguments.print_summary {
             parts.push(format!(
-                "{}\nNAME        {}\nTOPIC-ID    {}\nPARTITIONS  {}\nREPLICAS    {replicas}\nSIZE        {}{}",
+                "{}\nNAME        {}\nTOPIC-ID    {}\nPARTITIONS  {}\nREPLICAS    {replicas}\nSIZE        {}{}{}",
                 style.bold("SUMMARY"),
                 topic.name,
                 topic.topic_id,
                 topic.partitions.len(),
                 size_bytes.map_or_else(|| "-".to_owned(), size),
                 if topic.is_internal { "\nINTERNAL    true" } else { "" },
+                source.map(mirror_line).unwrap_or_default(),
             ));
         }
         if all || arguments.print_partitions {
@@ -175,6 +181,18 @@ impl Sizes {
     fn of_topic(&self, topic: &TopicDescription) -> Option<u64> {
         topic.partitions.iter().map(|partition| self.of_partition(&topic.name, partition)).sum()
     }
+}
+
+/// The source of each mirror. Without Describe on the cluster, there are none.
+async fn sources(admin: &Admin) -> BTreeMap<String, MirrorSource> {
+    let described = tokio::time::timeout(RESPONSE_TIMEOUT, admin.describe_mirrors()).await;
+    let mirrors = described.ok().and_then(Result::ok).unwrap_or_default().mirrors;
+    mirrors.into_iter().map(|mirror| (mirror.name, mirror.source)).collect()
+}
+
+fn mirror_line(source: &MirrorSource) -> String {
+    let state = source.promotion.map_or("read-only", |promotion| promotion.name());
+    format!("\nMIRROR-OF   {} ({state}; see varve mirror status)", source.name)
 }
 
 /// The rack of each broker that has one.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
+use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction};
 use varve_client::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_client::{
     Client, CommitPolicy, CommittedOffset, ConfigChange, ConfigResource, Consumer, NewTopic,
@@ -94,6 +95,13 @@ impl Scene {
         self.client.admin().alter_quotas(&all, &[(key, Some(1_000.0))]).await.unwrap();
     }
 
+    async fn order(&self, request: ManageMirrorsRequest) {
+        let topics = vec!["orders".to_owned()];
+        let request = ManageMirrorsRequest { source: "east".to_owned(), topics, ..request };
+        assert_eq!(self.client.admin().manage_mirrors(None, &request).await.unwrap().findings, []);
+        sleep(20 * SECOND).await;
+    }
+
     async fn ask(&self, question: Question) -> Vec<Finding> {
         let client = self.cluster.client_builder().api_timeout(5 * SECOND).build().await.unwrap();
         let facts =
@@ -128,6 +136,26 @@ fn check_with(replicas: &[i32], plant: impl AsyncFnOnce(Scene)) {
     varve_test::run(async {
         plant(Scene::start(TestCluster::start(1).await, replicas).await).await
     });
+}
+
+/// Passes the source, and a cluster whose `orders` has followed it up to offset 1.
+fn check_mirror(plant: impl AsyncFnOnce(Scene, Scene)) {
+    check(async |source| {
+        let cluster =
+            TestCluster::builder().seed(2).source("east", source.cluster.client_builder());
+        let cluster = cluster.start().await;
+        let client = cluster.client().await;
+        let producer = client.producer().build().await.unwrap();
+        let mirror = Scene { cluster, client, producer };
+        source.producer.send(ProducerRecord::new("orders", "a").partition(0)).await.unwrap();
+        mirror.order(action(MirrorAction::Start)).await;
+        mirror.commit(1).await;
+        plant(source, mirror).await;
+    });
+}
+
+fn action(action: MirrorAction) -> ManageMirrorsRequest {
+    ManageMirrorsRequest { action, ..Default::default() }
 }
 
 /// A fault of broker 2 under load.
@@ -633,5 +661,88 @@ fn the_name_of_a_broker_that_is_down_does_not_resolve() {
         scene.cluster.crash(BrokerId(3));
         sleep(15 * SECOND).await;
         assert_eq!(kinds().await, ["no-quorum", "broker-down", "broker-down", "dns"]);
+    });
+}
+
+#[test]
+fn a_mirror_rejects_producers_and_a_paused_one_stops_a_group() {
+    check_mirror(async |_source, mirror| {
+        mirror.expect(&[Question::Partition], "mirror", "rejects producers").await;
+        // The group may have read further at the source.
+        mirror.commit(5).await;
+        assert_eq!(mirror.ask(Question::Group).await, []);
+        mirror.order(action(MirrorAction::Pause)).await;
+        mirror.expect(&[Question::Partition, Question::Group], "mirror-paused", "orders/0").await;
+        assert!(mirror.ask(Question::Doctor).await.iter().all(|risk| risk.kind != "warning"));
+    });
+}
+
+#[test]
+fn a_halted_mirror() {
+    check_mirror(async |source, mirror| {
+        source.client.admin().delete_topic("orders").await.unwrap();
+        sleep(2 * MINUTE).await;
+        let cause = "no longer has the topic";
+        mirror.expect(&[Question::Partition, Question::Group], "mirror-halted", cause).await;
+        mirror.expect(&[Question::Doctor], "warning", cause).await;
+    });
+}
+
+#[test]
+fn a_mirror_with_a_low_rate_limit() {
+    check_mirror(async |source, mirror| {
+        let resume = action(MirrorAction::Resume);
+        mirror.order(ManageMirrorsRequest { bytes_per_second_max: Some(10_000), ..resume }).await;
+        fill(&source).await;
+        sleep(30 * SECOND).await;
+        mirror.expect(&[Question::Partition], "mirror-behind", "source east").await;
+    });
+}
+
+#[test]
+fn a_lost_source_and_a_failover_without_enough_replicas() {
+    check_mirror(async |source, mirror| {
+        source.cluster.brokers().into_iter().for_each(|broker| source.cluster.crash(broker));
+        sleep(6 * MINUTE).await;
+        mirror.expect(&[Question::Partition, Question::Group], "mirror-retrying", "east").await;
+        mirror.expect(&[Question::Doctor], "warning", "no offsets of groups").await;
+
+        let admin = mirror.client.admin();
+        let mirrors = admin.describe_mirrors().await.unwrap().mirrors;
+        mirror.set("min.insync.replicas", "3").await;
+        mirror.cluster.crash(SICK);
+        sleep(10 * SECOND).await;
+        varve_mirror::fail_over(&admin, &mirrors, 10 * SECOND).await.unwrap();
+        let kinds = Vec::from_iter(mirror.ask(Question::Partition).await.iter().map(|it| it.kind));
+        assert_eq!(kinds, ["broker-down", "mirror-promoting"]);
+    });
+}
+
+#[test]
+fn a_source_that_takes_records_after_a_failover() {
+    check_mirror(async |source, mirror| {
+        let admin = mirror.client.admin();
+        let mirrors = admin.describe_mirrors().await.unwrap().mirrors;
+        varve_mirror::fail_over(&admin, &mirrors, MINUTE).await.unwrap();
+        assert_eq!(mirror.ask(Question::Partition).await, []);
+        source.producer.send(ProducerRecord::new("orders", "b").partition(0)).await.unwrap();
+        source.set("read.only", "true").await;
+        sleep(20 * SECOND).await;
+        mirror.expect(&[Question::Partition], "mirror-split", "orders/0").await;
+        mirror.expect(&[Question::Doctor], "warning", "after the cut").await;
+        source.expect(&[Question::Partition], "read-only", "rejects producers").await;
+    });
+}
+
+#[test]
+fn only_the_source_can_end_a_transaction_in_a_mirror() {
+    check_mirror(async |source, mirror| {
+        let producer = source.client.producer().transactional_id("writer").build().await.unwrap();
+        let transaction = producer.begin().await.unwrap();
+        transaction.send(ProducerRecord::new("orders", "open").partition(0)).await.unwrap();
+        sleep(20 * SECOND).await;
+        let findings = mirror.ask(Question::Partition).await;
+        let open = findings.iter().find(|finding| finding.kind == "open-transaction");
+        assert!(open.is_some_and(|open| open.advice.contains("source east")), "{findings:#?}");
     });
 }
