@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! server    checks the origin and the login, and runs pages on the console's thread
-//! routes    overview, topics, records, download, groups, cluster, security
+//! routes    overview, topics, records, download, groups, cluster, mirrors, security
 //! visit     the user and the client of one request
 //! page      the frame of all pages; widgets, listing, chart and content are their parts
 //! ```
@@ -22,6 +22,7 @@ mod history;
 mod impact;
 mod listing;
 mod login;
+mod mirrors;
 mod overview;
 mod page;
 mod records;

@@ -14,12 +14,13 @@ pub(crate) enum Section {
     Topics,
     Groups,
     Cluster,
+    Mirrors,
     History,
     Security,
 }
 
 /// Each with its path, its name, and the outline of its icon.
-const SECTIONS: [(Section, &str, &str, &str); 6] = [
+const SECTIONS: [(Section, &str, &str, &str); 7] = [
     (Section::Overview, "/ui", "Overview", "M2 11h4l3-7 3 12 2-5h4"),
     (Section::Topics, "/ui/topics", "Topics", "M3 5h14M3 10h14M3 15h9"),
     (
@@ -29,6 +30,7 @@ const SECTIONS: [(Section, &str, &str, &str); 6] = [
         "M7 9a3 3 0 1 0 0-6 3 3 0 0 0 0 6zM2 17c0-6 10-6 10 0M13 4c3 0 3 5 0 5M15 12c2 1 3 2 3 5",
     ),
     (Section::Cluster, "/ui/brokers", "Cluster", "M3 3h14v6H3zM3 11h14v6H3zM6 6h1M6 14h1"),
+    (Section::Mirrors, "/ui/mirrors", "Mirrors", "M10 2v16M7 5l-5 9h5zM13 5l5 9h-5z"),
     (Section::History, "/ui/history", "History", "M3 10a7 7 0 1 0 2-5M3 2v4h4M10 6v4l3 2"),
     (Section::Security, "/ui/security", "Security", "M10 2l7 3v5c0 4-3 7-7 8-4-1-7-4-7-8V5z"),
 ];

@@ -6,7 +6,8 @@ use axum::routing::{get, post};
 
 use crate::page::Page;
 use crate::{
-    cluster, download, groups, history, impact, overview, records, reset, security, topic, topics,
+    cluster, download, groups, history, impact, mirrors, overview, records, reset, security, topic,
+    topics,
 };
 
 /// The same as the default limit of axum's extractors.
@@ -40,6 +41,7 @@ pub(crate) fn router() -> Router {
         .route("/ui/backups", get(cluster::backups))
         .route("/ui/quotas", get(cluster::quotas))
         .route("/ui/transactions", get(cluster::transactions))
+        .route("/ui/mirrors", get(mirrors::show))
         .route("/ui/history", get(history::show).post(history::undo))
         .route("/ui/security", get(security::show))
         .route("/ui/security/user", post(security::change_user))

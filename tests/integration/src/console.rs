@@ -181,6 +181,7 @@ fn a_user_has_the_rights_of_its_acls() {
         ("/brokers", 403),
         ("/moves", 403),
         ("/backups", 403),
+        ("/mirrors", 403),
         ("/quotas", 403),
         ("/transactions", 200),
         ("/security", 403),

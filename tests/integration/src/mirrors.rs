@@ -5,6 +5,7 @@ use std::process::Command;
 
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::PATIENCE;
+use varve_harness::http::get;
 use varve_harness::peers::run;
 use varve_harness::process::{BrokerProcess, binary};
 
@@ -50,7 +51,11 @@ fn a_topic_is_checked_copied_and_verified() {
     point_at(source.address().to_string());
     check(&target, "mirror check east orders missing", 10, "no topic with this name");
     check(&target, "mirror start east orders missing", 1, "no mirror was started");
+    let page = |broker: &BrokerProcess| get(broker.http(), "/ui/mirrors").1;
+    assert!(page(&target).contains("No mirrors"));
     check(&target, "mirror start east orders", 0, "1 topic caught up");
+    check(&target, "topic describe orders", 0, "MIRROR-OF   east (read-only");
+    assert!(page(&target).contains(">following<"), "{}", page(&target));
     check(&target, "topic describe orders", 0, "123456789");
 
     target.kill();
@@ -70,4 +75,7 @@ fn a_topic_is_checked_copied_and_verified() {
     wait_for("the halt", PATIENCE, || (varve(&target, "mirror status", "").0 == 10).then_some(()));
     check(&target, "mirror status", 10, "lead to another cluster");
     check(&target, "cluster events", 0, "mirror halted");
+    check(&target, "cluster health", 0, "the mirror orders has halted");
+    assert!(page(&target).contains("correct the file of the source"), "{}", page(&target));
+    assert_eq!(target.metric(r#"varve_mirror_partitions{source="east",state="halted"}"#), 1);
 }
