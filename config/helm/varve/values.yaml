@@ -72,6 +72,11 @@ outside:
   # PreferDualStack asks for addresses of both families. Not every load balancer supports that.
   ipFamilyPolicy: SingleStack
 
+mirror:
+  # A Secret with a key NAME.properties for each source of mirrors, and with the files that those name.
+  # It is mounted at /run/secrets/sources. Changes of its content need no restart.
+  sourcesSecret: ""
+
 # Brokers listen on IPv4 and IPv6, so they work in any cluster. Set false only for nodes whose kernel lacks IPv6.
 ipv6: true
 

@@ -16,6 +16,9 @@ data:
     listeners.internal.bind = "{{ $any }}:9192"
     http.bind = "{{ $any }}:9644"
     http.hosts = ["{{ include "varve.bootstrap" . }}"]
+    {{- if .Values.mirror.sourcesSecret }}
+    mirror.sources_dir = "/run/secrets/sources"
+    {{- end }}
     {{- if .Values.security.enabled }}
     security.admin_password_file = "/run/secrets/admin/password"
     listeners.kafka.auth = ["password"]

@@ -6,7 +6,7 @@
 {{- range .Values.env }}{{ $_ := set $userVariables .name . }}{{ end }}
 {{- $secrets := dict }}
 {{- range .Values.extraSecrets }}
-{{- if has . (list "tls" "internal" "admin" "outside") }}
+{{- if has . (list "tls" "internal" "admin" "outside" "sources") }}
 {{- fail (printf "the chart uses /run/secrets/%s itself; mount that Secret with extraVolumes instead of extraSecrets" .) }}
 {{- end }}
 {{- $_ := set $secrets . . }}
@@ -18,6 +18,9 @@
 {{- if .Values.outside.domain }}
 {{- $_ := set $secrets "outside" (include "varve.outsideTlsSecret" .) }}
 {{- end }}
+{{- end }}
+{{- with .Values.mirror.sourcesSecret }}
+{{- $_ := set $secrets "sources" . }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
