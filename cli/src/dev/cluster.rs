@@ -11,7 +11,7 @@ use std::process::ExitStatus;
 use tokio::sync::mpsc;
 use varve_config::{BrokerConfig, Voter};
 
-use super::folder::{BrokerEntry, write_brokers};
+use super::folder::{BrokerEntry, write_brokers, write_supervisor};
 use super::internal_transport::{CERTIFICATES, InternalTransport};
 use crate::child::{BrokerChild, Ports};
 use crate::exit::CliError;
@@ -41,7 +41,7 @@ struct Member {
 
 /// All brokers of the cluster.
 pub(super) struct DevCluster {
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
     members: Vec<Member>,
     /// Sends an event when a broker starts to serve clients.
     started: mpsc::Sender<Started>,
@@ -51,7 +51,7 @@ pub(super) struct DevCluster {
 }
 
 /// How the brokers protect their listeners.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Protection {
     pub(super) transport: InternalTransport,
     /// TLS, passwords and ACLs.
@@ -80,7 +80,7 @@ pub(super) struct Ended {
 
 impl DevCluster {
     /// Writes the configuration files of `nodes` brokers. For clients, the brokers use `port` and
-    /// the next ports, or any free ports if `port` is 0. The receiver returns an event for each
+    /// the next ports, or any free ports if `port` is 0. `started` gets an event for each
     /// broker that starts to serve clients.
     pub(super) fn prepare(
         folder: &Path,
@@ -88,7 +88,8 @@ impl DevCluster {
         port: u16,
         protection: Protection,
         sets: &[String],
-    ) -> Result<(Self, mpsc::Receiver<Started>), CliError> {
+        started: mpsc::Sender<Started>,
+    ) -> Result<Self, CliError> {
         let mut reserved = ReservedPorts::default();
         let voters = voters(nodes, &mut reserved)?;
         if protection.transport != InternalTransport::Tcp || protection.is_secure {
@@ -111,15 +112,12 @@ impl DevCluster {
             let sets = sets.to_vec();
             members.push(Member { id, config, sets, log, child: None, is_serving: false, ports });
         }
-        let (started, receiver) = mpsc::channel(usize::from(nodes));
-        Ok((
-            Self { folder: folder.to_owned(), members, started, admin, _reserved: reserved },
-            receiver,
-        ))
+        Ok(Self { folder: folder.to_owned(), members, started, admin, _reserved: reserved })
     }
 
     /// Starts all brokers without waiting until they serve clients.
     pub(super) fn start(&mut self) -> Result<(), CliError> {
+        write_supervisor(&self.folder)?;
         for member in &mut self.members {
             member.child = Some(BrokerChild::spawn(&member.config, &member.sets, &member.log)?);
         }
@@ -133,7 +131,7 @@ impl DevCluster {
     }
 
     /// Handles a `Started` event. Returns false if the event is from an earlier process of the
-    /// broker.
+    /// broker, or from another cluster.
     pub(super) fn on_started(&mut self, started: &Started) -> Result<bool, CliError> {
         let member = self.member(started.id)?;
         if member.child.as_ref().map(BrokerChild::id) != Some(started.process) {
@@ -260,7 +258,7 @@ impl Member {
     }
 }
 
-fn nth_port(first: u16, id: u16) -> Result<u16, CliError> {
+pub(super) fn nth_port(first: u16, id: u16) -> Result<u16, CliError> {
     if first == 0 {
         return Ok(0);
     }

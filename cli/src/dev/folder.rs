@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::exit::CliError;
 
 /// The largest cluster that `varve dev` starts.
-const NODES_MAX: u16 = 5;
+pub(super) const NODES_MAX: u16 = 5;
 
 const LOCK_FILE: &str = "dev.lock";
 
@@ -81,6 +81,14 @@ impl Folder {
         match self {
             Self::Temporary(folder) => folder.path(),
             Self::Kept(path) => path,
+        }
+    }
+
+    /// What happens to the files on exit.
+    pub(super) fn lifetime(&self) -> &'static str {
+        match self {
+            Self::Temporary(_) => "removed on exit",
+            Self::Kept(_) => "kept; run the same command to resume",
         }
     }
 

@@ -5,6 +5,7 @@ mod cluster;
 mod folder;
 mod internal_transport;
 mod kill_revive;
+mod sites;
 
 use std::io::{BufRead, IsTerminal, Write};
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 use self::cluster::{DevCluster, Ended, KAFKA_PORT, Protection, Started};
-use self::folder::{BrokerEntry, Folder, take_restart_request, write_supervisor};
+use self::folder::{BrokerEntry, Folder, NODES_MAX, take_restart_request};
 use self::internal_transport::InternalTransport;
 use super::exit::CliError;
 use super::profile::{Profile, Profiles};
@@ -49,6 +50,9 @@ pub(crate) struct DevArgs {
     /// Give the cluster a directory as its bucket, for topics with remote.storage.enable=true
     #[arg(long)]
     tiered: bool,
+    /// Start two clusters of one broker each, east and west, which can mirror each other's topics
+    #[arg(long, conflicts_with_all = ["nodes", "secure", "tiered", "internal_transport"])]
+    sites: bool,
     /// Transport between the brokers
     #[arg(long, value_enum, default_value_t, value_name = "TRANSPORT")]
     internal_transport: InternalTransport,
@@ -101,7 +105,55 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     }
     let folder = Folder::open(arguments.persist.as_deref())?;
     let _lock = folder.lock()?;
-    let nodes = node_count(arguments.nodes, &folder)?;
+    let port = if arguments.any_port { 0 } else { arguments.port };
+    let (sender, started) = mpsc::channel(NODES_MAX.into());
+    let mut clusters = match arguments.sites {
+        true => sites::prepare(folder.path(), port, &arguments.sets, &sender)?,
+        false => vec![prepare(arguments, &folder, port, sender)?],
+    };
+    // Installs the signal handlers before the brokers start, so that an early signal stops them
+    // cleanly.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let signals = runtime.block_on(async { Signals::catch() })?;
+    let has_prompt = clusters[0].entries().len() > 1 && std::io::stdin().is_terminal();
+    let mut events = Events { signals, started, lines: has_prompt.then(prompt_lines) };
+    // With two sites, each command must name its cluster.
+    let has_profile = !arguments.no_profile && !arguments.sites;
+    let on_ready = |clusters: &[DevCluster]| match clusters {
+        [cluster] => {
+            let option = has_profile.then(|| save_profile(&folder, cluster)).flatten();
+            welcome(&folder, cluster, option, has_prompt);
+        }
+        _ => print_line(&sites::welcome(&folder, clusters)),
+    };
+    let outcome = clusters
+        .iter_mut()
+        .try_for_each(DevCluster::start)
+        .and_then(|()| runtime.block_on(watch(&mut clusters, &mut events, on_ready)));
+    let ended = runtime.block_on(end(&mut clusters, &mut events.signals, outcome.is_ok()));
+    if has_profile {
+        // The next start replaces a profile that remains.
+        let _ = Profiles::update(|profiles| {
+            if profiles.dev_folder() == Some(folder.path()) {
+                profiles.end_dev();
+            }
+            Ok(())
+        });
+        if Profiles::load().is_ok_and(|profiles| profiles.current().is_err()) {
+            crate::output::print_note("To use another cluster: varve profile use NAME");
+        }
+    }
+    outcome.and(ended)
+}
+
+/// Writes the files of a single cluster.
+fn prepare(
+    arguments: &DevArgs,
+    folder: &Folder,
+    port: u16,
+    started: mpsc::Sender<Started>,
+) -> Result<DevCluster, CliError> {
+    let nodes = node_count(arguments.nodes, folder)?;
     check_sets(&arguments.sets, nodes)?;
     let mut sets = arguments.sets.clone();
     let bucket = std::path::absolute(folder.path().join("bucket"))?;
@@ -118,39 +170,9 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
         std::fs::write(&record, bucket.as_os_str().as_encoded_bytes())?;
         sets.insert(0, format!("remote_storage_url=file://{}", bucket.display()));
     }
-    let port = if arguments.any_port { 0 } else { arguments.port };
-    let (mut cluster, started) = DevCluster::prepare(
-        folder.path(),
-        nodes,
-        port,
-        Protection { transport: arguments.internal_transport, is_secure: arguments.secure },
-        &sets,
-    )?;
-    // Installs the signal handlers before the brokers start, so that an early signal stops them
-    // cleanly.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let signals = runtime.block_on(async { Signals::catch() })?;
-    write_supervisor(folder.path())?;
-    let is_terminal = nodes > 1 && std::io::stdin().is_terminal();
-    let lines = is_terminal.then(prompt_lines);
-    let mut events = Events { signals, started, lines };
-    let outcome = cluster.start().and_then(|()| {
-        runtime.block_on(watch(&mut cluster, &folder, &mut events, arguments.no_profile))
-    });
-    let ended = runtime.block_on(end(&mut cluster, &mut events.signals, outcome.is_ok()));
-    if !arguments.no_profile {
-        // The next start replaces a profile that remains.
-        let _ = Profiles::update(|profiles| {
-            if profiles.dev_folder() == Some(folder.path()) {
-                profiles.end_dev();
-            }
-            Ok(())
-        });
-        if Profiles::load().is_ok_and(|profiles| profiles.current().is_err()) {
-            crate::output::print_note("To use another cluster: varve profile use NAME");
-        }
-    }
-    outcome.and(ended)
+    let protection =
+        Protection { transport: arguments.internal_transport, is_secure: arguments.secure };
+    DevCluster::prepare(folder.path(), nodes, port, protection, &sets, started)
 }
 
 /// Rejects settings that cannot have the same value on several brokers.
@@ -183,7 +205,11 @@ fn node_count(asked: Option<u16>, folder: &Folder) -> Result<u16, CliError> {
 }
 
 /// Returns the option with which other terminals find these brokers. `None` if there is no profile.
-fn save_profile(folder: &Folder, profile: Profile) -> Option<String> {
+fn save_profile(folder: &Folder, cluster: &DevCluster) -> Option<String> {
+    let scheme = if cluster.admin.is_some() { "tls://" } else { "" };
+    let brokers =
+        cluster.entries().iter().map(|entry| format!("{scheme}{}", entry.kafka)).collect();
+    let profile = Profile { brokers, ..cluster.admin.clone().unwrap_or_default() };
     let saved = Profiles::update(|profiles| {
         if let Some(other) = profiles.dev_folder().filter(|other| folder.is_other_in_use(other)) {
             eprintln!("the profile still belongs to the `varve dev` in {}", other.display());
@@ -251,10 +277,7 @@ fn welcome(
             ));
         }
     }
-    let kept = match folder {
-        Folder::Temporary(_) => "removed on exit",
-        Folder::Kept(_) => "kept; run the same command to resume",
-    };
+    let kept = folder.lifetime();
     let folder = folder.path().display();
     let replicas = if brokers.len() > 1 { " -r 3" } else { "" };
     text.push_str(&format!(
@@ -375,66 +398,37 @@ impl Events {
     }
 }
 
-/// Monitors the brokers, and handles events until the user stops the cluster.
+/// Monitors the brokers, and handles events until the user stops them. Calls `on_ready` once.
 async fn watch(
-    cluster: &mut DevCluster,
-    folder: &Folder,
+    clusters: &mut [DevCluster],
     events: &mut Events,
-    no_profile: bool,
+    on_ready: impl Fn(&[DevCluster]),
 ) -> Result<(), CliError> {
-    let is_single = cluster.entries().len() == 1;
     let mut is_ready = false;
     loop {
-        for Ended { id, status, failure, .. } in cluster.take_ended()? {
-            match failure {
-                // If a broker fails before the cluster is ready, the start of the cluster has
-                // failed.
-                Some(failure) if !is_ready => return Err(failure),
-                Some(failure) => failure.print(),
-                None if is_single && !is_ready => {
-                    return Err(CliError::failed(format!(
-                        "the broker stopped unexpectedly: {status}"
-                    )));
-                }
-                None => {
-                    let folder = folder.path().display();
-                    print_line(&format!(
-                        "broker {id} stopped ({status}); restart it: varve dev revive {id} \
-                         --persist {folder}"
-                    ));
-                }
-            }
-        }
-        for BrokerEntry { id, .. } in cluster.entries() {
-            if take_restart_request(folder.path(), id)
-                && let Err(error) = cluster.revive(id)
-            {
-                error.print();
-            }
-        }
-        if !is_ready && cluster.is_serving() {
+        clusters.iter_mut().try_for_each(|cluster| check_brokers(cluster, is_ready))?;
+        if !is_ready && clusters.iter().all(DevCluster::is_serving) {
             is_ready = true;
-            let scheme = if cluster.admin.is_some() { "tls://" } else { "" };
-            let brokers =
-                cluster.entries().iter().map(|entry| format!("{scheme}{}", entry.kafka)).collect();
-            let profile = Profile { brokers, ..cluster.admin.clone().unwrap_or_default() };
-            let option = if no_profile { None } else { save_profile(folder, profile) };
-            welcome(folder, cluster, option, events.lines.is_some());
+            on_ready(clusters);
         }
         match events.next().await {
             Event::CheckBrokers => {}
             Event::End => return Ok(()),
             Event::Started(started) => {
-                if cluster.on_started(&started)? && is_ready {
-                    print_line(&format!("broker {} is ready again", started.id));
+                for cluster in &mut *clusters {
+                    if cluster.on_started(&started)? && is_ready {
+                        print_line(&format!("broker {} is ready again", started.id));
+                    }
                 }
             }
             Event::Line(line) => match line.split_whitespace().collect::<Vec<_>>()[..] {
                 [] => {}
                 ["quit" | "exit"] => return Ok(()),
-                ["kill", id] => print_outcome(number(id).and_then(|id| cluster.kill(id)), "killed"),
+                ["kill", id] => {
+                    print_outcome(number(id).and_then(|id| clusters[0].kill(id)), "killed")
+                }
                 ["revive", id] => {
-                    print_outcome(number(id).and_then(|id| cluster.revive(id)), "starting")
+                    print_outcome(number(id).and_then(|id| clusters[0].revive(id)), "starting")
                 }
                 _ => print_line("commands: kill ID, revive ID, quit"),
             },
@@ -442,33 +436,67 @@ async fn watch(
     }
 }
 
+/// Reports the brokers that have exited, and restarts those for which `varve dev revive` has asked.
+fn check_brokers(cluster: &mut DevCluster, is_ready: bool) -> Result<(), CliError> {
+    let is_single = cluster.entries().len() == 1;
+    for Ended { id, status, failure, .. } in cluster.take_ended()? {
+        match failure {
+            // If a broker fails before the cluster is ready, the start of the cluster has
+            // failed.
+            Some(failure) if !is_ready => return Err(failure),
+            Some(failure) => failure.print(),
+            None if is_single && !is_ready => {
+                return Err(CliError::failed(format!("the broker stopped unexpectedly: {status}")));
+            }
+            None => {
+                let folder = cluster.folder.display();
+                print_line(&format!(
+                    "broker {id} stopped ({status}); restart it: varve dev revive {id} \
+                         --persist {folder}"
+                ));
+            }
+        }
+    }
+    for BrokerEntry { id, .. } in cluster.entries() {
+        if take_restart_request(&cluster.folder, id)
+            && let Err(error) = cluster.revive(id)
+        {
+            error.print();
+        }
+    }
+    Ok(())
+}
+
 /// Shuts the brokers down. A second signal kills them. If `is_requested` is false, the cluster
 /// stops because of an error, and this function prints nothing.
 async fn end(
-    cluster: &mut DevCluster,
+    clusters: &mut [DevCluster],
     signals: &mut Signals,
     is_requested: bool,
 ) -> Result<(), CliError> {
-    let count = cluster.running_count();
+    let running_count =
+        |clusters: &[DevCluster]| -> usize { clusters.iter().map(DevCluster::running_count).sum() };
+    let count = running_count(clusters);
     if is_requested {
         print_line(&format!(
             "\nStopping {} …",
             if count == 1 { "the broker" } else { "the brokers" }
         ));
     }
-    cluster.terminate();
+    clusters.iter().for_each(DevCluster::terminate);
     let mut failed = Vec::new();
-    while cluster.running_count() > 0 {
-        for Ended { id, status, has_served, .. } in cluster.take_ended()? {
+    while running_count(clusters) > 0 {
+        let ended: Result<Vec<_>, _> = clusters.iter_mut().map(DevCluster::take_ended).collect();
+        for Ended { id, status, has_served, .. } in ended?.into_iter().flatten() {
             // A broker that was still starting has no requests to finish, so its exit status does
             // not matter.
             if has_served && !status.success() {
                 failed.push(format!("broker {id}: {status}"));
             }
         }
-        if cluster.running_count() > 0 {
+        if running_count(clusters) > 0 {
             tokio::select! {
-                () = signals.end.next() => cluster.kill_all(),
+                () = signals.end.next() => clusters.iter().for_each(DevCluster::kill_all),
                 _ = signals.child_ended.recv() => {}
             }
         }

@@ -30,6 +30,7 @@ mod security;
 mod settings;
 mod signals;
 mod simulation;
+mod sites;
 mod slow_clients;
 mod tools;
 mod transactions;
