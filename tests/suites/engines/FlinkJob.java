@@ -2,6 +2,7 @@ import java.io.IOException;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.Properties;
 import org.apache.flink.api.common.eventtime.WatermarkStrategy;
 import org.apache.flink.api.common.functions.MapFunction;
 import org.apache.flink.api.common.functions.OpenContext;
@@ -32,16 +33,19 @@ import org.apache.kafka.clients.consumer.ConsumerRecord;
 
 /** Writes the running count and sum of each key from the topic `input` to the topic `output`, exactly once. */
 public final class FlinkJob {
-    /** Arguments: brokers, directory of Flink's configuration, naming strategy, savepoint or checkpoint to restore. */
+    /** Arguments: brokers, directory of Flink's configuration, naming strategy, login, savepoint or checkpoint. */
     public static void main(String[] arguments) throws Exception {
         Configuration settings = GlobalConfiguration.loadConfiguration(arguments[1]);
-        if (arguments.length > 3) {
-            settings.set(StateRecoveryOptions.SAVEPOINT_PATH, arguments[3]);
+        if (arguments.length > 4) {
+            settings.set(StateRecoveryOptions.SAVEPOINT_PATH, arguments[4]);
         }
+        Properties login = new Properties();
+        login.load(Files.newBufferedReader(Path.of(arguments[3])));
         StreamExecutionEnvironment environment = StreamExecutionEnvironment.createRemoteEnvironment(
                 settings.get(RestOptions.ADDRESS), settings.get(RestOptions.PORT), settings);
         KafkaSource<String> source = KafkaSource.<String>builder()
                 .setBootstrapServers(arguments[0])
+                .setProperties(login)
                 .setTopics("input")
                 .setGroupId("flink")
                 .setStartingOffsets(OffsetsInitializer.earliest())
@@ -50,6 +54,7 @@ public final class FlinkJob {
                 .build();
         KafkaSink<String> sink = KafkaSink.<String>builder()
                 .setBootstrapServers(arguments[0])
+                .setKafkaProducerConfig(login)
                 .setDeliveryGuarantee(DeliveryGuarantee.EXACTLY_ONCE)
                 .setTransactionalIdPrefix("flink")
                 .setTransactionNamingStrategy(TransactionNamingStrategy.valueOf(arguments[2]))
