@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use varve_protocol::records::{
-    BatchBuilder, BatchError, BatchOrigin, Batches, Compression, DecompressLimits, RawRecord,
-    RecordBatch, TimestampType, ValidationLimits, patch_base_offset_and_epoch, validate_batch,
+    BatchBuilder, BatchError, BatchOrigin, Batches, Compression, DecompressLimits,
+    EndTransactionMarker, RawRecord, RecordBatch, TimestampType, ValidationLimits,
+    patch_base_offset_and_epoch, validate_batch,
 };
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 
@@ -38,6 +39,8 @@ pub enum BatchFault {
         "a batch at offset {found} cannot continue a log that ends at {expected}, or the log would span too many offsets"
     )]
     Offset { found: Offset, expected: Offset },
+    #[error("the control batch at offset {0} is no transaction marker")]
+    Control(Offset),
 }
 
 /// Converts the records that continue `log`, for a leader of `epoch`.
@@ -70,6 +73,9 @@ impl Converted {
         }
         let validation = ValidationLimits { decompress: *limits, origin: BatchOrigin::Leader };
         validate_batch(batch.bytes().clone(), &validation)?;
+        if header.attributes.is_control() && !has_only_markers(batch, limits)? {
+            return Err(BatchFault::Control(header.base_offset));
+        }
         let gap = header.base_offset.0.saturating_sub(self.end.0);
         if !(Offset(0)..OFFSET_MAX).contains(&header.base_offset)
             || (gap < 0 && !is_first)
@@ -102,6 +108,13 @@ impl Converted {
         self.end = header.next_offset();
         Ok(())
     }
+}
+
+/// Some consumers never pass another control record.
+fn has_only_markers(batch: &RecordBatch, limits: &DecompressLimits) -> Result<bool, BatchError> {
+    let mut records = batch.records(limits)?;
+    Ok(records
+        .all(|record| record.is_ok_and(|record| EndTransactionMarker::parse(&record).is_ok())))
 }
 
 /// A batch that covers `count` offsets, and has no records.
@@ -200,7 +213,7 @@ pub(crate) fn contradicts(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_batches::{batch, batches, print};
+    use crate::test_batches::{batch, batches, builder, print};
 
     #[track_caller]
     fn check(source: &str, log_end: i64, expected: &str) {
@@ -287,6 +300,16 @@ mod tests {
         check("0:a 9223372036854775807:b", 0, "0:a +fault");
         check("4000000000000000:a", 0, " +fault");
         check("-1:a,b,c", 0, " +fault");
+    }
+
+    #[test]
+    fn a_control_batch_must_have_a_marker() {
+        let mut control = builder("0:k=v");
+        control.set_control(true);
+        let log = Offset(0)..Offset(0);
+        let found =
+            convert(control.build().unwrap(), log, LeaderEpoch(9), &DecompressLimits::default());
+        assert_eq!(found.fault, Some(BatchFault::Control(Offset(0))));
     }
 
     #[test]

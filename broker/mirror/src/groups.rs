@@ -60,9 +60,9 @@ pub struct GroupOffsets {
     pub offsets: Result<BTreeMap<TopicPartition, CommittedOffset>, Failure>,
 }
 
-/// A group would read records again if it moved.
+/// An offset that a group has at the source, and not here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Behind {
+pub struct OtherOffset {
     group: String,
     partition: TopicPartition,
     source_offset: i64,
@@ -212,12 +212,12 @@ impl Source {
     }
 }
 
-/// The offsets of `groups` that `own` has not reached, although it has their records.
-pub(crate) async fn find_behind(
+/// The offsets of `groups` that differ in `own`, unless that has no more records than its own offset.
+pub(crate) async fn compare_offsets(
     own: &Source,
     groups: &[GroupOffsets],
-) -> Result<Vec<Behind>, Failure> {
-    let mut behind = Vec::new();
+) -> Result<Vec<OtherOffset>, Failure> {
+    let mut others = Vec::new();
     for part in groups.chunks(CONCURRENT_GROUPS_MAX) {
         let reading =
             part.iter().map(|group| own.group_offsets(&group.id, group.is_share, false, &|_| true));
@@ -227,7 +227,7 @@ pub(crate) async fn find_behind(
             let own_offsets = own_offsets.map_err(|failure| of_group(&failure))?;
             for (partition, committed) in group.offsets.as_ref().map_err(of_group)? {
                 let own_offset = own_offsets.get(partition).map(|committed| committed.offset);
-                behind.extend((own_offset < Some(committed.offset)).then(|| Behind {
+                others.extend((own_offset != Some(committed.offset)).then(|| OtherOffset {
                     group: group.id.clone(),
                     partition: partition.clone(),
                     source_offset: committed.offset,
@@ -236,15 +236,28 @@ pub(crate) async fn find_behind(
             }
         }
     }
-    let partitions = BTreeSet::from_iter(behind.iter().map(|behind| behind.partition.clone()));
+    let behind = others.iter().filter(|other| other.is_behind());
+    let partitions = BTreeSet::from_iter(behind.map(|other| other.partition.clone()));
     let ends = own.offsets(partitions.into_iter(), OffsetSpec::Latest).await?;
-    behind.retain(|behind| {
-        ends.get(&behind.partition).is_none_or(|end| behind.own_offset < Some(end.0))
-    });
-    Ok(behind)
+    let is_at_end = |other: &OtherOffset| {
+        ends.get(&other.partition).is_some_and(|end| other.own_offset >= Some(end.0))
+    };
+    others.retain(|other| !other.is_behind() || !is_at_end(other));
+    Ok(others)
 }
 
-impl fmt::Display for Behind {
+impl OtherOffset {
+    /// Whether the group would read records again here.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.own_offset < Some(self.source_offset)
+    }
+
+    pub(crate) fn group(&self) -> &str {
+        &self.group
+    }
+}
+
+impl fmt::Display for OtherOffset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { group, partition, source_offset, own_offset } = self;
         write!(

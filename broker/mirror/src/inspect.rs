@@ -7,13 +7,17 @@ use varve_client::{IsolationLevel, OffsetSpec, TopicPartition};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_mirrors::MirrorStart;
 use varve_protocol::messages::manage_mirrors::{FROM_END, FROM_START};
-use varve_protocol::records::{BatchError, Batches};
+use varve_protocol::records::{BatchError, Batches, RecordBatch};
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicId};
+use varve_runtime::clock;
 
 use crate::batches::OFFSET_MAX;
 use crate::partition::Leader;
 use crate::settings::{UNCLEAN_ELECTIONS, choose_settings};
 use crate::source::{Failure, FetchLimits, Link, Located, Position, Source, checked};
+
+/// Kafka's default for `transaction.max.timeout.ms`.
+const TRANSACTION_MS_MAX: i64 = 900_000;
 
 /// A topic that can be mirrored.
 #[derive(Clone, Debug)]
@@ -49,6 +53,10 @@ pub enum Risk {
         "the source allows batches of {0} bytes, and a broker fetches less; raise limits.request_bytes_max"
     )]
     LargeBatches(usize),
+    #[error(
+        "partition {0} has an open transaction at offset {1} with old records; if it hangs, abort it at the source, because it stops the offsets of groups and a promotion"
+    )]
+    OldTransaction(PartitionIndex, Offset),
 }
 
 /// Inspects a topic. `links` has each broker of `located`. `from_ms` is a time, [`FROM_START`] or [`FROM_END`].
@@ -103,6 +111,7 @@ pub async fn inspect(
     let value = |name: &str| effective.get(name).map(String::as_str);
     let batch_bytes_max = value("max.message.bytes").and_then(|text| text.parse().ok());
     let warnings = [
+        find_old_transaction(source, links, name, &topic.leaders, &ends).await?,
         (topic.id == TopicId::ZERO).then_some(Risk::NoTopicId),
         (value(UNCLEAN_ELECTIONS) == Some("true")).then_some(Risk::UncleanElections),
         batch_bytes_max.filter(|bytes| *bytes >= response_bytes_max).map(Risk::LargeBatches),
@@ -129,7 +138,46 @@ async fn offsets(
     listed.into_iter().map(|(_, result)| Ok(Offset(result?.offset))).collect()
 }
 
+/// Looks at the transaction that has kept the most offsets open.
+async fn find_old_transaction(
+    source: &Source,
+    links: &BTreeMap<i32, Link>,
+    topic: &str,
+    leaders: &[Leader],
+    ends: &[Offset],
+) -> Result<Option<Risk>, Risk> {
+    let wanted: Vec<_> = (0..)
+        .take(ends.len())
+        .map(|index| (TopicPartition::new(topic, index), OffsetSpec::Latest))
+        .collect();
+    let listed = source.client().admin().list_offsets(&wanted, IsolationLevel::ReadCommitted).await;
+    let open = listed.map_err(Failure::from)?.into_iter().zip(leaders).zip(ends).filter_map(
+        |(((at, stable), leader), end)| {
+            let offset = Offset(stable.ok()?.offset);
+            let position = Position {
+                topic,
+                partition: PartitionIndex(at.partition),
+                leader: *leader,
+                offset,
+            };
+            (offset < *end).then(|| (end.0.saturating_sub(offset.0), position))
+        },
+    );
+    let Some((_, position)) = open.max_by_key(|(count, _)| *count) else { return Ok(None) };
+    let Some(link) = links.get(&position.leader.broker) else { return Ok(None) };
+    let batch = first_batch(link, position).await.ok().flatten();
+    let age_ms = batch.map(|batch| clock::wall().0.saturating_sub(batch.header().max_timestamp.0));
+    Ok((age_ms > Some(TRANSACTION_MS_MAX))
+        .then_some(Risk::OldTransaction(position.partition, position.offset)))
+}
+
 async fn try_reading(link: &Link, position: Position<'_>) -> Result<(), Risk> {
+    first_batch(link, position).await?;
+    link.epoch_ends(&[(position, position.leader.epoch)]).await?.remove(0)?;
+    Ok(())
+}
+
+async fn first_batch(link: &Link, position: Position<'_>) -> Result<Option<RecordBatch>, Risk> {
     let limits = FetchLimits {
         wait: Duration::ZERO,
         bytes_max: 1,
@@ -142,6 +190,5 @@ async fn try_reading(link: &Link, position: Position<'_>) -> Result<(), Risk> {
     if let Some(Err(BatchError::OldMagic { .. })) = first {
         return Err(Risk::OldFormat(position.partition));
     }
-    link.epoch_ends(&[(position, position.leader.epoch)]).await?.remove(0)?;
-    Ok(())
+    Ok(first.and_then(Result::ok))
 }

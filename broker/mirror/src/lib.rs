@@ -35,7 +35,7 @@ pub use acls::{AclTopics, choose_acls};
 pub use awaited::{Awaited, Wait};
 pub use failover::{AbortedAtCut, aborted_at_cut, fail_over};
 pub use fence::{Fence, unfence};
-pub use groups::{GroupFilter, GroupOffsets, compile_pattern};
+pub use groups::{GroupFilter, GroupOffsets, OtherOffset, compile_pattern};
 pub use inspect::{Inspection, Risk, inspect};
 pub use lag::Lag;
 pub use obstacle::Obstacle;

@@ -9,7 +9,7 @@
 //! It stores nothing of its own, so it can be repeated after a crash at any step. It never lifts the fence:
 //! another run may rely on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::failover::{commit, describe, first_error, with_cuts};
 use crate::fence::Fence;
-use crate::groups::{GroupFilter, GroupOffsets, find_behind};
+use crate::groups::{GroupFilter, GroupOffsets, OtherOffset, compare_offsets};
 use crate::obstacle::{Obstacle, persist};
 use crate::source::{Edge, Failure, Position, Source};
 
@@ -63,6 +63,8 @@ pub enum Note {
     },
     /// The group still has members at the source.
     RunningGroup(String),
+    /// A group has committed here, and is further than at the source.
+    MovedGroup(OtherOffset),
 }
 
 /// A promotion has stopped.
@@ -83,6 +85,13 @@ pub enum Stage {
     /// The topics may be promoted.
     Committing,
     Promoted,
+}
+
+/// The groups whose offsets are copied.
+#[derive(Default)]
+struct Groups {
+    at_source: Vec<GroupOffsets>,
+    notes: Vec<Note>,
 }
 
 /// For each partition of the source.
@@ -119,7 +128,7 @@ impl Promote<'_> {
             }
             self.persist(|| self.check_progress(&names, &ends)).await?;
             let groups = self.persist(|| self.copy_groups(&mirrors)).await?;
-            self.persist(|| self.check_starts(&mirrors, &groups)).await?;
+            self.persist(|| self.check_starts(&mirrors, &groups.at_source)).await?;
         }
         if let Some(name) = self.reverse_as {
             if !topics.is_empty() && fence != Some(Fence::ReadOnly) {
@@ -151,8 +160,7 @@ impl Promote<'_> {
         }
         if !names.is_empty() {
             let groups = self.persist(|| self.drain(&names, fence)).await.map_err(at(stage))?;
-            let running = groups.into_iter().filter(|group| group.is_running);
-            running.for_each(|group| (self.on_note)(Note::RunningGroup(group.id)));
+            groups.notes.into_iter().for_each(self.on_note);
         }
 
         let admin = self.own.client().admin();
@@ -203,14 +211,10 @@ impl Promote<'_> {
     }
 
     /// One attempt to get all records and offsets of the fenced source.
-    async fn drain(
-        &self,
-        names: &[String],
-        fence: Option<Fence>,
-    ) -> Result<Vec<GroupOffsets>, Obstacle> {
+    async fn drain(&self, names: &[String], fence: Option<Fence>) -> Result<Groups, Obstacle> {
         let mirrors = self.describe(names).await?;
         if sabotage::is_on(Sabotage::PromoteWithoutWaiting) {
-            return Ok(Vec::new());
+            return Ok(Groups::default());
         }
         let ends = self.source_offsets(&mirrors, Edge::LogEnd).await?;
         check_stable(&self.source_offsets(&mirrors, Edge::LastStable).await?, &ends)?;
@@ -235,7 +239,7 @@ impl Promote<'_> {
             QUIET_TIME
         });
         let groups = match sabotage::is_on(Sabotage::PromoteWithoutOffsets) {
-            true => Vec::new(),
+            true => Groups::default(),
             false => self.copy_groups(&mirrors).await?,
         };
         quiet.await;
@@ -247,12 +251,8 @@ impl Promote<'_> {
         }
     }
 
-    /// Has the brokers copy the offsets, and checks the result with the login of the operator. Returns the
-    /// groups of the source.
-    async fn copy_groups(
-        &self,
-        mirrors: &[MirrorDescription],
-    ) -> Result<Vec<GroupOffsets>, Obstacle> {
+    /// Has the brokers copy the offsets, and checks the result with the login of the operator.
+    async fn copy_groups(&self, mirrors: &[MirrorDescription]) -> Result<Groups, Obstacle> {
         let mirrors = mirrors.iter().filter(|mirror| mirror.source.promotion.is_none());
         let admin = self.own.client().admin();
         let known: Vec<_> =
@@ -268,13 +268,21 @@ impl Promote<'_> {
         if let Some(error) = first_error(&admin.manage_mirrors(None, &request).await?.findings) {
             return Err(Obstacle::passing(error));
         }
-        match find_behind(self.own, &groups).await?.first() {
-            None => Ok(groups),
-            Some(behind) => Err(Obstacle::passing(format_args!(
+        let mut others = compare_offsets(self.own, &groups).await?;
+        if let Some(behind) = others.iter().find(|other| other.is_behind()) {
+            return Err(Obstacle::passing(format_args!(
                 "{behind}; allow the user of the brokers Describe on the group at the source, and delete \
                  offsets that the group has committed here"
-            ))),
+            )));
         }
+        // The copy of a running group can be newer than what was read above.
+        let running: BTreeSet<_> =
+            groups.iter().filter(|group| group.is_running).map(|group| &*group.id).collect();
+        others.retain(|other| !running.contains(other.group()));
+        others.dedup_by(|other, first| other.group() == first.group());
+        let running = running.into_iter().map(|id| Note::RunningGroup(id.to_owned()));
+        let notes = running.chain(others.into_iter().map(Note::MovedGroup)).collect();
+        Ok(Groups { at_source: groups, notes })
     }
 
     /// A mirror that has begun later than its source must have what the groups still read.
@@ -479,6 +487,9 @@ impl fmt::Display for Note {
                     f,
                     "warning: {partition} has begun {count} offsets after the start of its source"
                 )
+            }
+            Self::MovedGroup(offset) => {
+                write!(f, "warning: {offset}; it keeps what it has committed here")
             }
             Self::RunningGroup(group) => write!(
                 f,

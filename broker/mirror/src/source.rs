@@ -187,6 +187,26 @@ impl Source {
         Ok(self.client.admin().describe_acls(&AclFilter::default()).await?)
     }
 
+    /// The bytes of each topic, with one replica of each partition.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub async fn sizes(&self, brokers: &[i32]) -> Result<BTreeMap<String, u64>, Failure> {
+        let mut largest = BTreeMap::new();
+        for (_, folders) in self.client.admin().describe_log_dirs(brokers).await? {
+            for log in folders?.into_iter().flat_map(|folder| folder.partitions) {
+                let bytes = largest.entry((log.topic, log.partition)).or_default();
+                *bytes = u64::try_from(log.size_bytes).unwrap_or(0).max(*bytes);
+            }
+        }
+        let mut sizes = BTreeMap::new();
+        for ((topic, _), bytes) in largest {
+            let sum = sizes.entry(topic).or_insert(0_u64);
+            *sum = sum.saturating_add(bytes);
+        }
+        Ok(sizes)
+    }
+
     /// The high watermarks or the first offsets of partitions. It leaves out those without a result.
     ///
     /// # Errors

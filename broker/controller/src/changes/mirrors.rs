@@ -13,7 +13,7 @@ use varve_metadata::topic_config::{ConfigEdit, alter_topic_configs};
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::acl::Acl;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::history::{Action, DropReason, OperationId, OperationState};
+use varve_protocol::history::{Action, DropReason, OperationState};
 use varve_protocol::messages::alter_mirrors::{MirrorEdit, MirrorStart};
 use varve_protocol::mirror::{
     CLEANUP_SETTINGS, HaltReason, MirrorChange, MirrorReport, MirrorRule, MirrorSource,
@@ -71,6 +71,10 @@ pub enum MirrorError {
         "the other cluster has not taken over this topic; run `varve mirror failover` or `promote` there"
     )]
     NotTakenOver,
+    #[error(
+        "this cluster has taken over the topic later than the other one; run the command there"
+    )]
+    TakenOverHere,
     #[error("the topic is not fenced, so it may have records that the other cluster lacks")]
     NotFenced,
     #[error(
@@ -426,14 +430,9 @@ fn change_state(
     Ok(())
 }
 
-fn record(
-    planning: &mut Planning<'_>,
-    change: MirrorChange,
-    source: &str,
-    topics: Vec<String>,
-) -> OperationId {
+fn record(planning: &mut Planning<'_>, change: MirrorChange, source: &str, topics: Vec<String>) {
     let action = Action::ChangeMirrors { change, source: source.to_owned(), topics };
-    planning.record_as(action, OperationState::Dropped { reason: DropReason::Mirror }, false)
+    planning.record_as(action, OperationState::Dropped { reason: DropReason::Mirror }, false);
 }
 
 fn source_record(topic_id: TopicId, source: MirrorSource) -> MetadataRecord {

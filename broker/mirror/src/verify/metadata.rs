@@ -7,7 +7,7 @@ use varve_protocol::acl::ResourceType;
 use varve_protocol::messages::describe_mirrors::MirrorDescription;
 
 use crate::acls::{AclTopics, choose_acls};
-use crate::groups::{GroupFilter, find_behind};
+use crate::groups::{GroupFilter, compare_offsets};
 use crate::settings::choose_settings;
 use crate::source::{Failure, Source};
 
@@ -32,8 +32,9 @@ pub async fn verify_metadata(
     let mut differences = Vec::new();
     for attempt in 0..ATTEMPTS_MAX {
         tokio::time::sleep(RETRY_BACKOFF * attempt.min(1)).await;
-        let behind = find_behind(own, &groups).await?;
-        differences = behind.iter().map(ToString::to_string).collect();
+        let others = compare_offsets(own, &groups).await?;
+        differences =
+            others.iter().filter(|other| other.is_behind()).map(ToString::to_string).collect();
         differences.extend(compare_settings(source, own, &following).await?);
         differences.extend(compare_acls(source, own, &following).await?);
         if differences.is_empty() {

@@ -15,7 +15,7 @@ use varve_protocol::messages::list_mirror_ends::MirrorEnds;
 use varve_protocol::messages::{
     CopyOffsetsRequest, CopyOffsetsResponse, ListMirrorEndsRequest, ListMirrorEndsResponse,
 };
-use varve_protocol::mirror::Promotion;
+use varve_protocol::mirror::{MirrorState, Promotion};
 use varve_protocol::vocabulary::{
     BrokerId, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
 };
@@ -120,26 +120,53 @@ impl OffsetRound<'_> {
     }
 
     async fn read_source_ends(&self, image: &MetadataImage) -> Result<SourceEnds, Failure> {
-        let names: Vec<_> = mirrors(image, self.name).map(|topic| &*topic.name).collect();
+        let topics = image
+            .mirrors_of(self.name)
+            .filter(|(_, source)| source.promotion != Some(Promotion::Reversed));
+        let topics: Vec<_> = topics.collect();
+        let names: Vec<_> = topics.iter().map(|(topic, _)| &*topic.name).collect();
         let located = self.source.locate(&names).await?;
         let mut ids = BTreeMap::new();
         let mut wanted = Vec::new();
-        for topic in mirrors(image, self.name) {
-            let source = topic.source.as_deref().expect("a mirror has a source");
+        for (topic, source) in topics {
             let Ok(found) = located.followed(source) else { continue };
             ids.insert(source.topic.clone(), topic.id);
+            let is_needed = |state: &MirrorState| {
+                state.is_following() || source.promotion == Some(Promotion::Failover)
+            };
             let led = topic
                 .mirror_states()
                 .zip(&found.leaders)
-                .filter(|((_, state), leader)| state.is_following() && leader.broker >= 0);
+                .filter(|((_, state), leader)| is_needed(state) && leader.broker >= 0);
             wanted.extend(
                 led.map(|((name, _), _)| TopicPartition::new(&*topic.name, name.partition.0)),
             );
         }
-        Ok(SourceEnds {
-            ids,
-            ends: self.source.offsets(wanted.into_iter(), OffsetSpec::Latest).await?,
-        })
+        let ends = self.source.offsets(wanted.into_iter(), OffsetSpec::Latest).await?;
+        Ok(SourceEnds { ids, ends })
+    }
+
+    /// A topic that has failed over never gets the later output of the source's groups.
+    fn check_failovers(
+        &self,
+        image: &MetadataImage,
+        source_ends: &SourceEnds,
+    ) -> Result<(), Failure> {
+        let topics = image.mirrors_of(self.name).filter(|(topic, source)| {
+            source.promotion == Some(Promotion::Failover)
+                && source_ends.ids.get(&*topic.name) == Some(&topic.id)
+        });
+        for (topic, _) in topics {
+            for (id, state) in topic.mirror_states().filter(|(_, state)| state.is_awaited) {
+                let name = TopicPartition::new(&*topic.name, id.partition.0);
+                if source_ends.ends.get(&name).is_none_or(|end| Some(*end) > state.cut_offset()) {
+                    return Err(Failure::Request(format!(
+                        "{name} has failed over, and may lack what groups have written; `varve mirror forget` accepts that"
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the high watermarks, once the metadata shows for which partitions the round has waited.
@@ -160,6 +187,7 @@ impl OffsetRound<'_> {
                 );
             }
             let image = self.broker.metadata.image();
+            self.check_failovers(&image, source_ends)?;
             let waited_ms = clock::monotonic() - began_at;
             let mut edits = Vec::new();
             let mut awaited = None;

@@ -6,14 +6,16 @@ use std::fmt::Display;
 use futures_util::future::join_all;
 use varve_controller::{MirrorError, check_mirror_reversal, check_mirror_start};
 use varve_metadata::{MetadataImage, check_topic_name, is_internal_topic};
-use varve_mirror::{Failure, GroupFilter, Inspection, Source, compile_pattern, inspect};
+use varve_mirror::{
+    Failure, GroupFilter, Inspection, Source, compile_pattern, inspect, is_compacted,
+};
 use varve_protocol::acl::{ANY_USER, USER_PREFIX};
 use varve_protocol::codec::Text;
 use varve_protocol::messages::ManageMirrorsRequest;
 use varve_protocol::messages::alter_mirrors::{MirrorEdit, MirrorStart};
 use varve_protocol::messages::describe_mirrors::{MirrorDescription, MirrorPartition};
 use varve_protocol::messages::manage_mirrors::{MirrorAction, MirrorFinding, TOPICS_MAX};
-use varve_protocol::mirror::{MirrorRule, MirrorSource, Promotion};
+use varve_protocol::mirror::{MirrorOptions, MirrorRule, MirrorSource, Promotion};
 use varve_protocol::vocabulary::TopicId;
 
 use super::edits::commit_edits;
@@ -91,6 +93,7 @@ pub(crate) async fn plan_starts(
     }
     if request.action == MirrorAction::Start && request.validate_only {
         plan.findings.extend(check_groups(source, &sources).await);
+        plan.findings.extend(check_sizes(broker, source, &located.brokers, &plan.edits).await);
         if request.options.copies_acls {
             plan.findings.extend(check_acls(broker, source, request).await);
         }
@@ -108,18 +111,37 @@ struct Start<'a> {
     promoted: Option<&'a MirrorDescription>,
 }
 
-impl Start<'_> {
+impl<'a> Start<'a> {
+    /// The mirror of this cluster's topic in the other cluster.
+    fn find_successor(&self, image: &MetadataImage) -> Result<&'a MirrorDescription, MirrorError> {
+        if self.source.cluster_id == image.cluster_id() {
+            return Err(MirrorError::OwnCluster);
+        }
+        let mirror = self.promoted.filter(|mirror| mirror.source.cluster_id == image.cluster_id());
+        let mirror = mirror.ok_or(MirrorError::OtherTopic)?;
+        // Each turn of the direction raises the epochs, and the other cluster may have missed the last one.
+        let own = image
+            .topic_by_id(mirror.source.topic_id)
+            .into_iter()
+            .flat_map(|topic| &topic.partitions);
+        let mut both = own.zip(&mirror.partitions);
+        match both.any(|(own, theirs)| own.leader_epoch >= theirs.state.first_epoch) {
+            true => Err(MirrorError::TakenOverHere),
+            false => Ok(mirror),
+        }
+    }
+
     fn plan(mut self, findings: &mut Vec<MirrorFinding>) -> Result<MirrorEdit, MirrorError> {
         let image = self.broker.metadata.image();
         let name = self.source.topic.clone();
         let mut replaces = TopicId::ZERO;
         let exists = check_mirror_start(&image, &self.source, replaces) == Ok(true);
         if self.request.action != MirrorAction::Start && !exists {
-            let promoted =
-                self.promoted.filter(|mirror| mirror.source.cluster_id == image.cluster_id());
-            let promoted = promoted.ok_or(MirrorError::OtherTopic)?;
+            let promoted = self.find_successor(&image)?;
             replaces = promoted.source.topic_id;
-            self.source.options = promoted.source.options.clone();
+            // A rate limit was chosen for the other direction.
+            self.source.options =
+                MirrorOptions { bytes_per_second_max: 0, ..promoted.source.options.clone() };
             if self.request.action == MirrorAction::Reverse {
                 return self.plan_reversal(&image, promoted);
             }
@@ -187,6 +209,45 @@ async fn check_groups(source: &Source, mirrors: &[MirrorSource]) -> Option<Mirro
             unreadable(&format_args!("group {id:?}: {failure}"))
         }
     }
+}
+
+/// Only if the user of the brokers may read the sizes of the source's logs.
+async fn check_sizes(
+    broker: &Broker,
+    source: &Source,
+    brokers: &[i32],
+    edits: &[(String, MirrorEdit)],
+) -> Vec<MirrorFinding> {
+    let Ok(sizes) = source.sizes(brokers).await else { return Vec::new() };
+    let image = broker.metadata.image();
+    let mut findings = Vec::new();
+    let mut total = 0_u64;
+    for (name, edit) in edits.iter().filter(|(name, _)| image.topic(name).is_none()) {
+        let (MirrorEdit::Start { source, configs, .. }, Some(bytes)) = (edit, sizes.get(name))
+        else {
+            continue;
+        };
+        total = total.saturating_add(*bytes);
+        let copy_ms = bytes.saturating_mul(1_000).checked_div(source.options.bytes_per_second_max);
+        let retention_ms = configs.get("retention.ms").and_then(|value| value.parse::<u64>().ok());
+        if copy_ms.zip(retention_ms).is_some_and(|(copy_ms, retention_ms)| copy_ms > retention_ms)
+            && !is_compacted(configs)
+        {
+            findings.push(finding(name, false, &"at this rate, the copy takes longer than the retention of the source; raise --rate"));
+        }
+    }
+    let count = image.brokers().count().max(1);
+    let replicas = broker.metadata.layers(&image).default_replication_factor(count);
+    let share = total.saturating_mul(replicas as u64) / count as u64;
+    let disk = broker.vitals.disk();
+    if disk.total_bytes > 0 && share > disk.free_bytes {
+        let text = format!(
+            "the topics need about {} MiB on each broker, which is more than is free",
+            share >> 20
+        );
+        findings.push(finding("", false, &text));
+    }
+    findings
 }
 
 async fn check_acls(

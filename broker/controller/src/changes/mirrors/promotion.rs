@@ -9,6 +9,7 @@ use varve_metadata::record::{
 use varve_metadata::topic_config::READ_ONLY;
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::acl::{Acl, ResourceType};
+use varve_protocol::history::{Action, OperationState};
 use varve_protocol::messages::alter_mirrors::MirrorStart;
 use varve_protocol::mirror::{
     MirrorChange, MirrorCut, MirrorSource, MirrorState, Promotion, mirrored_settings,
@@ -218,8 +219,10 @@ pub(super) fn resync(
 
     let image_before = planning.image.clone();
     let count_before = planning.records.len();
-    let operation =
-        record(planning, MirrorChange::Resync, &source.name, vec![source.topic.clone()]);
+    record(planning, MirrorChange::Resync, &source.name, vec![source.topic.clone()]);
+    // A transaction knows only the names of its topics. It finds a renamed one as an undone deletion.
+    let deletion = Action::DeleteTopic { id: old.id, name: source.topic.clone() };
+    let operation = planning.record_as(deletion, OperationState::Undone, false);
     planning.apply(vec![
         MirrorSourceRecord { topic_id: old.id, source: None }.into(),
         read_only(old.id, Some("true")),

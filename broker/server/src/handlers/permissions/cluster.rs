@@ -30,7 +30,7 @@ whole_requests! {
     DescribeClientQuotasRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     ListConfigResourcesRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER;
     DescribeTieringRequest: "DescribeConfigs Cluster. Lists those with Describe Topic", DescribeConfigs, |_| Resource::CLUSTER, error_message;
-    DescribeMirrorsRequest: "Describe Cluster. Lists those with Describe Topic", Describe, |_| Resource::CLUSTER, error_message;
+    DescribeMirrorsRequest: "Describe Cluster. Lists those with Describe Topic or Describe Group, and the failures of sources with Alter Cluster", Describe, |_| Resource::CLUSTER, error_message;
     ManageMirrorsRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UpdateFeaturesRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UnregisterBrokerRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;

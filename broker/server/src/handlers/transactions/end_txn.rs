@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use varve_coordinator::transactions::End;
+use varve_metadata::MetadataImage;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{EndTxnRequest, EndTxnResponse};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
@@ -13,6 +15,9 @@ use crate::handlers::{HandledBy, Handler, RequestContext};
 
 /// From this version, each transaction has its own producer epoch (`transaction.version` 2).
 const EPOCH_VERSION_MIN: i16 = 5;
+
+/// The producer IDs of a cluster are adjacent, apart from 2^32 for each restore or recovery.
+const OWN_IDS_MAX: i64 = 1 << 40;
 
 impl Handler for EndTxnRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -42,6 +47,14 @@ impl Handler for EndTxnRequest {
             },
             Err(error) => {
                 close_if_late(context, &transactional_id, error);
+                let error = match error {
+                    ErrorCode::InvalidProducerIdMapping
+                        if is_from_source(&broker.metadata.load(), producer_id) =>
+                    {
+                        ErrorCode::InvalidTxnState
+                    }
+                    error => error,
+                };
                 let error = broker.redirect_without_lease(&transactional_id, error);
                 let error = fencing_error(error, context.api_version, FENCED_VERSION_MIN);
                 context.note_error(error);
@@ -49,4 +62,11 @@ impl Handler for EndTxnRequest {
             }
         }
     }
+}
+
+/// Whether the transaction belongs to the source of a promoted topic. Flink repeats the commits in its savepoint.
+/// It continues after INVALID_TXN_STATE, which claims no outcome, but fails for good after Kafka's code.
+fn is_from_source(image: &MetadataImage, producer_id: i64) -> bool {
+    let is_own = (1..=OWN_IDS_MAX).contains(&image.next_producer_id().saturating_sub(producer_id));
+    !is_own && image.topics().any(|topic| topic.source.is_some() && !topic.is_mirror())
 }
