@@ -1,7 +1,11 @@
 //! Two simulated clusters. The target has a mirror of the topic `orders` of the source.
 
+mod copies;
+mod promotion;
+
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use varve_client::describe_mirrors::MirrorPartition;
 use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction};
@@ -10,11 +14,13 @@ use varve_client::{
     Admin, BackupSource, Client, CommitPolicy, ConfigChange, ConfigResource, ErrorCode,
     NewPartitions, NewTopic, OffsetSpec, Producer, ProducerRecord, TopicPartition, Undo,
 };
-use varve_mirror::{Comparison, RemoteSide, Source, Verdict, verify};
+use varve_mirror::{Comparison, RemoteSide, Side, Source, Verdict, verify};
 use varve_protocol::messages::OffsetForLeaderEpochRequest;
 use varve_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
+use varve_protocol::records::BatchHeader;
+use varve_protocol::vocabulary::Offset;
 use varve_test::TestCluster;
 
 use crate::{seeds, send};
@@ -39,13 +45,16 @@ struct Sites {
 }
 
 fn with_sites(settings: &[(&str, &str)], test: impl AsyncFn(Sites)) {
+    with_distant_sites(Duration::ZERO, settings, test);
+}
+
+fn with_distant_sites(round_trip: Duration, settings: &[(&str, &str)], test: impl AsyncFn(Sites)) {
     for seed in seeds() {
         println!("seed {seed}");
         varve_test::run(async {
             let source = TestCluster::start(seed).await;
-            let target =
-                TestCluster::builder().seed(seed + 1_000).source("east", source.client_builder());
-            let target = target.start().await;
+            let target = TestCluster::builder().seed(seed + 1_000);
+            let target = target.source("east", source.distant_client(round_trip)).start().await;
             let client = source.client().await;
             let topic = NewTopic::new("orders").partitions(1);
             let topic =
@@ -333,6 +342,58 @@ fn trims_are_followed_and_missed_records_are_reported() {
         sites.target.settled().await.unwrap();
         sites.target.crash(sites.target.leader_of("orders", 0).unwrap());
         assert_eq!(sites.values(5).await, ["15", "16", "17", "18", "19"]);
+    });
+}
+
+/// Redpanda's pull request 30785.
+#[test]
+fn a_trim_is_followed_after_elections_on_both_sides() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..10).await;
+        sites.order(MirrorAction::Start).await;
+        sites.check_equal(false).await;
+        for (cluster, start) in [(&sites.source, 3), (&sites.target, 10)] {
+            cluster.crash(cluster.leader_of("orders", 0).unwrap());
+            sites.trim(start).await;
+            sleep(15 * SECOND).await;
+            assert_eq!(offset(&sites.admin, OffsetSpec::Earliest).await, start);
+        }
+    });
+}
+
+/// Redpanda's pull request 31363. Only a promoted mirror can be tiered.
+#[test]
+fn a_batch_keeps_the_offsets_of_its_compacted_last_records() {
+    with_sites(&COMPACTED, async |sites| {
+        let bucket = [ConfigChange::set("remote.storage.url", "s3://bucket/prefix")];
+        sites.admin.alter_config(&ConfigResource::Cluster, &bucket, false).await.unwrap();
+        let producer = sites.client.producer().linger(SECOND).build().await.unwrap();
+        for key in ["kept", "filler", "filler"] {
+            drop(producer.enqueue(ProducerRecord::new("orders", key).key(key)).await.unwrap());
+        }
+        producer.flush().await.unwrap();
+        sites.compact().await;
+        sites.order(MirrorAction::Start).await;
+        sites.check_equal(true).await;
+        sites.promote().await.unwrap();
+        let changes = [
+            ("cleanup.policy", "delete"),
+            ("remote.storage.enable", "true"),
+            ("local.retention.ms", "1"),
+        ];
+        let changes = changes.map(|(name, value)| ConfigChange::set(name, value));
+        sites.admin.alter_config(&orders(), &changes, false).await.unwrap();
+        sleep(120 * SECOND).await;
+        assert!(offset(&sites.admin, OffsetSpec::EarliestLocal).await >= 3);
+
+        let mut tiered = RemoteSide::new(Source::new(sites.target.client().await), "orders", 0);
+        let mut batches = Bytes::new();
+        while batches.is_empty() {
+            batches = tiered.read(Offset(0)).await.unwrap().batches;
+        }
+        let header = BatchHeader::parse(&batches).unwrap();
+        assert_eq!((header.record_count, header.next_offset()), (1, Offset(3)));
+        assert!(matches!(sites.compare(true).await, Verdict::Equal { lag: 0, .. }));
     });
 }
 

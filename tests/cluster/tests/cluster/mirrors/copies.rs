@@ -1,0 +1,183 @@
+//! What a mirror takes from its source beside the records: offsets, settings, ACLs and new topics.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use varve_client::acl::{ANONYMOUS, Acl, AclFilter, Operation, Resource};
+use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction};
+use varve_client::mirror::MirrorOptions;
+use varve_client::{
+    Admin, CommittedOffset, ConfigChange, NewTopic, OffsetSpec, ProducerRecord, Secret,
+};
+use varve_test::simulation::host;
+use varve_test::{TestCluster, TestClusterBuilder};
+
+use super::{COMPACTED, SECOND, first_partition, offset, orders, request, with_sites};
+use crate::send;
+
+const GROUP: &str = "billing";
+/// More than two rounds.
+const ROUNDS: Duration = SECOND.saturating_mul(12);
+
+pub(super) async fn commit(admin: &Admin, offset: i64) {
+    let offsets = [(first_partition(), CommittedOffset::new(offset))];
+    admin.alter_group_offsets(GROUP, &offsets).await.unwrap().remove(0).1.unwrap();
+}
+
+pub(super) async fn committed(admin: &Admin) -> Option<i64> {
+    let listed = admin.list_group_offsets(GROUP, Some(&[first_partition()])).await;
+    listed.unwrap().remove(0).1.unwrap().map(|committed| committed.offset)
+}
+
+/// KAFKA-12468. A copy beyond the end showed a negative lag.
+#[test]
+fn a_copied_offset_is_not_beyond_a_lagging_mirror() {
+    with_sites(&[], async |sites| {
+        for _ in 0..40 {
+            let noise = Vec::from_iter((0..=u8::MAX).map(|byte| byte.wrapping_mul(167)));
+            sites.producer.send(ProducerRecord::new("orders", noise)).await.unwrap();
+        }
+        commit(&sites.client.admin(), 40).await;
+        let options = MirrorOptions { bytes_per_second_max: 300, ..Default::default() };
+        let start = ManageMirrorsRequest { options, ..request(MirrorAction::Start) };
+        assert_eq!(sites.admin.manage_mirrors(None, &start).await.unwrap().findings, []);
+        sleep(ROUNDS).await;
+        let copy = committed(&sites.admin).await.unwrap();
+        let end = offset(&sites.admin, OffsetSpec::Latest).await;
+        assert!(copy <= end && end < 40, "{copy} of {end}");
+        sites.check_equal(false).await;
+        sleep(ROUNDS).await;
+        assert_eq!(committed(&sites.admin).await, Some(40));
+    });
+}
+
+/// KAFKA-12635. The copy of an emptied partition began at 0, far below its offsets.
+#[test]
+fn an_emptied_partition_ends_at_the_offset_of_its_group() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..10).await;
+        commit(&sites.client.admin(), 10).await;
+        sites.trim(10).await;
+        sites.order(MirrorAction::Start).await;
+        sleep(ROUNDS).await;
+        assert_eq!(committed(&sites.admin).await, Some(10));
+        assert_eq!(offset(&sites.admin, OffsetSpec::Latest).await, 10);
+    });
+}
+
+#[test]
+fn a_share_group_continues_at_its_start_offset() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..5).await;
+        let started =
+            sites.client.admin().alter_share_offsets(GROUP, &[(first_partition(), 3)]).await;
+        started.unwrap().remove(0).1.unwrap();
+        sites.order(MirrorAction::Start).await;
+        sites.promote().await.unwrap();
+        let copied = sites.admin.list_share_offsets(GROUP).await.unwrap().remove(0).1.unwrap();
+        assert_eq!(copied.start, Some(3));
+        let client = sites.target.client().await;
+        let member = client.share_consumer(GROUP).subscribe(["orders"]).build().await.unwrap();
+        assert_eq!(member.recv().await.unwrap().unwrap().value_str(), Some("3"));
+    });
+}
+
+#[test]
+fn a_rule_takes_future_topics_until_it_is_removed() {
+    with_sites(&[], async |sites| {
+        let rule = |action| ManageMirrorsRequest {
+            topics: vec!["orders-.*".to_owned()],
+            ..request(action)
+        };
+        let added = sites.admin.manage_mirrors(None, &rule(MirrorAction::AddRules)).await.unwrap();
+        assert_eq!((added.findings, added.topics), (vec![], vec![]));
+        for topic in ["orders-eu", "old-orders-eu"] {
+            sites.client.admin().create_topic(NewTopic::new(topic).partitions(1)).await.unwrap();
+        }
+        sites.producer.send(ProducerRecord::new("orders-eu", "first")).await.unwrap();
+        sites
+            .wait_for("the record", |all| all[0].progress.as_ref().is_some_and(|it| it.end.0 == 1))
+            .await;
+
+        let removed = sites.admin.manage_mirrors(None, &rule(MirrorAction::RemoveRules)).await;
+        assert_eq!(removed.unwrap().findings, []);
+        sites.client.admin().create_topic(NewTopic::new("orders-us")).await.unwrap();
+        sleep(ROUNDS).await;
+        let mirrors = sites.admin.describe_mirrors().await.unwrap().mirrors;
+        assert_eq!(Vec::from_iter(mirrors.iter().map(|mirror| &*mirror.name)), ["orders-eu"]);
+    });
+}
+
+/// The mirror has the records before a round shows it the new setting, and no round runs during the pause.
+#[test]
+fn a_paused_mirror_does_not_compact_what_its_source_keeps() {
+    with_sites(&COMPACTED, async |sites| {
+        sites.order(MirrorAction::Start).await;
+        sleep(2 * SECOND).await;
+        let change = [ConfigChange::set("cleanup.policy", "delete")];
+        sites.client.admin().alter_config(&orders(), &change, false).await.unwrap();
+        for value in ["a", "b", "c", "d"] {
+            sites.producer.send(ProducerRecord::new("orders", value).key("key")).await.unwrap();
+            // The mirror closes a segment.
+            sleep(SECOND / 2).await;
+        }
+        sites.check_equal(false).await;
+        sites.order(MirrorAction::Pause).await;
+        sleep(120 * SECOND).await;
+        let image = sites.target.newest_image().unwrap();
+        assert_eq!(image.topic("orders").unwrap().configs["cleanup.policy"], "compact");
+        assert_eq!(sites.values(4).await, ["a", "b", "c", "d"]);
+    });
+}
+
+/// Redpanda's pull request 30718.
+#[test]
+fn a_revoked_acl_goes_and_local_ones_stay() {
+    varve_test::run(async {
+        let (source, source_admin) = start_with_acls(TestCluster::builder()).await;
+        let target = TestCluster::builder().seed(2).source("east", source.client_builder());
+        let (_target, admin) = start_with_acls(target).await;
+        let right = |user| Acl::allow(user, Operation::Read, Resource::topic("orders"));
+        let [kept, revoked, both, local] =
+            ["User:kept", "User:revoked", "User:both", "User:local"].map(right);
+        source_admin.create_topic(NewTopic::new("orders")).await.unwrap();
+        source_admin.create_acls(&[kept, revoked, both.clone()]).await.unwrap();
+        admin.create_acls(&[both, local]).await.unwrap();
+        let options = MirrorOptions { copies_acls: true, ..Default::default() };
+        let start = ManageMirrorsRequest { options, ..request(MirrorAction::Start) };
+        assert_eq!(admin.manage_mirrors(None, &start).await.unwrap().findings, []);
+        let readers = async || {
+            sleep(ROUNDS).await;
+            let filter = AclFilter { operation: Some(Operation::Read), ..AclFilter::default() };
+            let acls = admin.describe_acls(&filter).await.unwrap();
+            let mut users = Vec::from_iter(acls.into_iter().map(|acl| acl.principal));
+            users.sort();
+            users
+        };
+        assert_eq!(readers().await, ["User:both", "User:kept", "User:local", "User:revoked"]);
+        let filters = ["User:revoked", "User:both"]
+            .map(|user| AclFilter { principal: Some(user.to_owned()), ..AclFilter::default() });
+        assert_eq!(source_admin.delete_acls(&filters).await.unwrap().len(), 2);
+        assert_eq!(readers().await, ["User:both", "User:kept", "User:local"]);
+    });
+}
+
+/// One broker that enforces ACLs, and its administrator. Clients without a login may do everything.
+async fn start_with_acls(builder: TestClusterBuilder) -> (TestCluster, Admin) {
+    const PORT: u16 = 9093;
+    const PASSWORD: &str = "password";
+    let builder = builder.brokers(1).configure(|config, setup| {
+        let mut listener = config.listeners.kafka.clone();
+        listener.bind.set_port(PORT);
+        listener.advertised = Some(format!("{}:{PORT}", host(0)));
+        listener.auth = vec!["password".to_owned()];
+        config.listeners.others.insert("login".to_owned(), listener);
+        setup.admin_password = Some(Secret::new(PASSWORD));
+    });
+    let cluster = builder.start().await;
+    sleep(SECOND).await;
+    let admin = cluster.client_at(PORT).login("admin", PASSWORD).build().await.unwrap().admin();
+    let all = [Resource::CLUSTER, Resource::topic("*"), Resource::group("*")];
+    admin.create_acls(&all.map(|it| Acl::allow(ANONYMOUS, Operation::All, it))).await.unwrap();
+    (cluster, admin)
+}
