@@ -30,6 +30,8 @@ pub enum Scenario {
     Replacement,
     /// Mistakes of an operator, and their undo.
     Undo,
+    /// Two clusters with mirror topics. It has its own faults and clients, and no other run has it.
+    Mirrors,
 }
 
 /// The length of a run.

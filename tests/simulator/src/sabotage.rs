@@ -56,6 +56,10 @@ const fn in_tiering(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> B
     code(name, sabotage, seeds_max).in_scenario(Scenario::Tiering)
 }
 
+const fn in_mirrors(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
+    code(name, sabotage, seeds_max).in_scenario(Scenario::Mirrors)
+}
+
 /// For bugs that only an undo reveals, in runs whose operations do not expire.
 const fn in_undo(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
     code(name, sabotage, seeds_max)
@@ -271,6 +275,18 @@ impl Bug {
             .only_if(|run| run.fills_disks_with_kept),
         code("drop deleted topics for routine trims", Sabotage::DropOldestFirst, 50)
             .only_if(|run| run.fills_disks_with_kept),
+        in_mirrors("follow a diverged source", Sabotage::FollowDivergedSource, 300),
+        in_mirrors("trust the gaps of a source", Sabotage::TrustGaps, 300),
+        in_mirrors("promote without waiting", Sabotage::PromoteWithoutWaiting, 300),
+        in_mirrors("write to a mirror", Sabotage::WriteToMirror, 300),
+        in_mirrors("keep the transactions of a source", Sabotage::KeepSourceTransactions, 300),
+        in_mirrors("ignore the cut for epochs", Sabotage::IgnoreCutForEpochs, 300),
+        in_mirrors("promote without offsets", Sabotage::PromoteWithoutOffsets, 300),
+        in_mirrors("replace own offsets with copies", Sabotage::ReplaceOwnOffsets, 300),
+        in_mirrors("copy offsets early", Sabotage::CopyOffsetsEarly, 300),
+        in_mirrors("follow a recreated topic", Sabotage::FollowRecreatedTopic, 300),
+        in_mirrors("halt without a leader at the source", Sabotage::HaltWithoutLeader, 300),
+        in_mirrors("verify only offsets", Sabotage::VerifyOnlyOffsets, 300),
     ];
 
     const fn only_if(self, is_relevant: fn(&Profile) -> bool) -> Self {

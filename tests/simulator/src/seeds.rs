@@ -6,9 +6,8 @@ use parking_lot::Mutex;
 use varve_test::coverage::Coverage;
 
 use super::profile::{Length, Profile};
-use super::world::{Outcome, RunOptions, simulate};
 use crate::profile::Scenario;
-use crate::spawn;
+use crate::{Outcome, RunOptions, simulate, spawn};
 
 /// The combined result of many seeds.
 #[derive(Debug, Default)]

@@ -11,7 +11,7 @@ use varve_test::coverage::Branch;
 
 use crate::profile::{Length, PROFILE_PERIOD, Profile, Scenario, Timestamps};
 use crate::sabotage::Bug;
-use crate::world::{RunOptions, simulate};
+use crate::{RunOptions, simulate};
 
 /// A search skips at most this many seeds that are not relevant.
 const SEARCH_RANGE: u64 = 1_000_000;

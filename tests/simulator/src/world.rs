@@ -210,7 +210,7 @@ pub struct RunOptions {
 
 /// Runs a seed.
 #[must_use]
-pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
+pub(crate) fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let _armed = Armed::new(options.bug);
     varve_test::run(tokio::task::unconstrained(async {
         let profile = Profile::of(seed, options.length, options.only);

@@ -1,0 +1,173 @@
+//! The topics, and what happens to them while west follows.
+
+use std::error::Error;
+
+use varve_client::manage_mirrors::MirrorAction;
+use varve_client::{
+    AdminError, CommittedOffset, ElectionType, ErrorCode, NewPartitions, NewTopic, TopicPartition,
+};
+use varve_test::BrokerId;
+
+use super::model::{
+    ADDED, COMPACTED, Damage, FRAGILE, History, INPUT, OUTPUT, Partition, SiteId, TRIMMED, Write,
+};
+use super::operator::{order, request};
+use super::site::Site;
+use super::{Run, retry, until};
+
+/// A topic of west that is no mirror.
+pub(super) const LOCAL: &str = "local";
+/// A group that commits at east, and then [`EARLY_OFFSET`] at west, before the promotion.
+pub(super) const EARLY_GROUP: &str = "early";
+pub(super) const EARLY_OFFSET: i64 = 1;
+
+impl Run {
+    pub(super) async fn create_topics(&self) {
+        let compacted = NewTopic::new(COMPACTED.0)
+            .config("cleanup.policy", "compact")
+            .config("delete.retention.ms", self.pick(&["0", "2000", "86400000"]))
+            .config("min.cleanable.dirty.ratio", "0")
+            .config("segment.ms", "1000");
+        let plain = [NewTopic::new(INPUT.0).partitions(2), NewTopic::new(OUTPUT.0).partitions(1)];
+        for topic in plain.into_iter().chain([compacted.partitions(1), self.fragile_topic()]) {
+            create(&self.east, topic).await;
+        }
+        create(&self.west, NewTopic::new(LOCAL).partitions(1)).await;
+        self.write_some(INPUT, History::Common).await;
+        self.write_some(FRAGILE, History::Common).await;
+        commit_early(&self.east, EARLY_OFFSET - 1).await;
+    }
+
+    /// They overlap, and all have ended on return.
+    pub(super) async fn cause_events(&self) {
+        tokio::join!(
+            biased;
+            self.move_early_group(),
+            self.sometimes(3, async { self.model.borrow_mut().has_consumer_moved = true }),
+            self.sometimes(2, self.trim()),
+            self.sometimes(3, self.pause_mirror(COMPACTED.0)),
+            self.sometimes(6, self.pause_mirror(TRIMMED.0)),
+            self.sometimes(8, self.pause_mirror(OUTPUT.0)),
+            self.sometimes(4, self.add_partition()),
+            self.sometimes(3, self.damage()),
+        );
+    }
+
+    /// A new producer writes a few records at east.
+    pub(super) async fn write_some(&self, partition: Partition, history: History) {
+        let write = Write { history, ..Write::new(SiteId::East, partition) };
+        let attempt = async || {
+            let producer = self.producer(SiteId::East, None).await?;
+            for _ in 0..self.pick(&[1, 2, 4]) {
+                self.send(&producer, write).await?;
+            }
+            Ok::<_, Box<dyn Error>>(())
+        };
+        retry("write some records", attempt).await;
+    }
+
+    async fn sometimes(&self, count: u64, event: impl Future<Output = ()>) {
+        self.pause(0..=5_000).await;
+        if self.one_in(count) {
+            Box::pin(event).await;
+        }
+    }
+
+    async fn move_early_group(&self) {
+        until(|| self.west.log(INPUT).is_some_and(|log| log.end >= EARLY_OFFSET)).await;
+        commit_early(&self.west, EARLY_OFFSET).await;
+    }
+
+    async fn trim(&self) {
+        let Some(log) = self.east.log(TRIMMED) else { return };
+        let offset = self.pick(&[log.end / 2, log.end]);
+        tracing::info!(offset, "RUN trims");
+        self.model.borrow_mut().trim = offset;
+        let trims = [(TopicPartition::new(TRIMMED.0, TRIMMED.1), offset)];
+        retry("trim", async || self.east.admin().delete_records(&trims).await?.remove(0).1).await;
+    }
+
+    async fn pause_mirror(&self, topic: &str) {
+        order(&self.west, &request(MirrorAction::Pause, &[topic])).await;
+        self.pause(1_000..=8_000).await;
+        order(&self.west, &request(MirrorAction::Resume, &[topic])).await;
+    }
+
+    async fn add_partition(&self) {
+        tracing::info!("RUN adds a partition");
+        let more = [NewPartitions::up_to(ADDED.0, ADDED.1 + 1)];
+        let add = async || self.east.admin().create_partitions(&more, false).await?.remove(0).1;
+        retry("add a partition", async || allow(add().await, ErrorCode::InvalidPartitions)).await;
+        self.write_some(ADDED, History::Common).await;
+    }
+
+    async fn damage(&self) {
+        use Damage::*;
+        let damage = match self.pick(&[LostRecords, LostRecords, Recreated, Recreated, Deleted]) {
+            LostRecords if self.east.cluster.brokers().len() == 1 => Recreated,
+            damage => damage,
+        };
+        tracing::info!(?damage, "RUN");
+        self.model.borrow_mut().damage = Some(damage);
+        if damage == LostRecords {
+            self.lose_records().await;
+        } else {
+            let delete = async || self.east.admin().delete_topic(FRAGILE.0).await;
+            let gone = ErrorCode::UnknownTopicOrPartition;
+            retry("delete", async || allow(delete().await, gone)).await;
+            self.model.borrow_mut().lose(FRAGILE, 0);
+        }
+        if damage == Recreated {
+            create(&self.east, self.fragile_topic()).await;
+            // A client with old metadata could still reach the old topic.
+            self.east.cluster.settled().await.expect("a cluster recovers");
+        }
+        if damage != Deleted {
+            self.write_some(FRAGILE, History::AfterLoss).await;
+        }
+    }
+
+    /// An unclean election makes a replica without the last records the leader.
+    async fn lose_records(&self) {
+        let _exclusive = self.east.machines.lock().await;
+        let cluster = &self.east.cluster;
+        let [complete, behind] = [BrokerId(1), BrokerId(2)];
+        cluster.settled().await.expect("a cluster recovers");
+        cluster.crash(behind);
+        self.write_some(FRAGILE, History::Lost).await;
+        self.pause(0..=1_000).await;
+        cluster.crash(complete);
+        cluster.restart(behind);
+        let partitions = [TopicPartition::new(FRAGILE.0, FRAGILE.1)];
+        let elect = async || {
+            let admin = self.east.admin();
+            let elected = admin.elect_leaders(ElectionType::Unclean, Some(&partitions)).await;
+            let has_won = cluster.leader_of(FRAGILE.0, FRAGILE.1) == Some(behind);
+            has_won.then_some(()).ok_or(elected)
+        };
+        retry("elect", elect).await;
+        cluster.restart(complete);
+    }
+
+    fn fragile_topic(&self) -> NewTopic {
+        let replicas = self.east.cluster.brokers().into_iter().take(2).map(|id| id.0).collect();
+        NewTopic::new(FRAGILE.0).assignment(0, replicas).config("min.insync.replicas", "1")
+    }
+}
+
+async fn create(site: &Site, topic: NewTopic) {
+    let create = async || site.admin().create_topic(topic.clone()).await.map(drop);
+    retry("create a topic", async || allow(create().await, ErrorCode::TopicAlreadyExists)).await;
+}
+
+async fn commit_early(site: &Site, offset: i64) {
+    let offsets = [(TopicPartition::new(INPUT.0, INPUT.1), CommittedOffset::new(offset))];
+    let commit =
+        async || site.admin().alter_group_offsets(EARLY_GROUP, &offsets).await?.remove(0).1;
+    retry("commit", commit).await;
+}
+
+/// An earlier attempt can have succeeded.
+fn allow(result: Result<(), AdminError>, code: ErrorCode) -> Result<(), AdminError> {
+    result.or_else(|error| if error.code() == Some(code) { Ok(()) } else { Err(error) })
+}
