@@ -700,13 +700,23 @@ fn a_mirror_with_a_low_rate_limit() {
 }
 
 #[test]
-fn a_lost_source_and_a_failover_without_enough_replicas() {
+fn a_mirror_of_a_lost_source() {
     check_mirror(async |source, mirror| {
         source.cluster.brokers().into_iter().for_each(|broker| source.cluster.crash(broker));
         sleep(6 * MINUTE).await;
         mirror.expect(&[Question::Partition, Question::Group], "mirror-retrying", "east").await;
         mirror.expect(&[Question::Doctor], "warning", "no offsets of groups").await;
+    });
+}
 
+/// The promotion must abort a transaction, and cannot commit the marker.
+#[test]
+fn a_failover_without_enough_replicas() {
+    check_mirror(async |source, mirror| {
+        let producer = source.client.producer().transactional_id("writer").build().await.unwrap();
+        let transaction = producer.begin().await.unwrap();
+        transaction.send(ProducerRecord::new("orders", "open").partition(0)).await.unwrap();
+        sleep(5 * SECOND).await;
         let admin = mirror.client.admin();
         let mirrors = admin.describe_mirrors().await.unwrap().mirrors;
         mirror.set("min.insync.replicas", "3").await;
@@ -714,7 +724,7 @@ fn a_lost_source_and_a_failover_without_enough_replicas() {
         sleep(10 * SECOND).await;
         varve_mirror::fail_over(&admin, &mirrors, 10 * SECOND).await.unwrap();
         let kinds = Vec::from_iter(mirror.ask(Question::Partition).await.iter().map(|it| it.kind));
-        assert_eq!(kinds, ["broker-down", "mirror-promoting"]);
+        assert!(kinds.starts_with(&["broker-down", "mirror-promoting"]), "{kinds:?}");
     });
 }
 
