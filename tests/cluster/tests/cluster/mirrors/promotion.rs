@@ -308,7 +308,10 @@ fn fail_over_many(topic_count: usize) {
         target.restart(OFFLINE);
         let producer = client.producer().build().await.unwrap();
         for name in [&names[topic_count - 1], &names[0]] {
-            assert_eq!(producer.send(ProducerRecord::new(name.clone(), "own")).await.unwrap().offset, 0);
+            assert_eq!(
+                producer.send(ProducerRecord::new(name.clone(), "own")).await.unwrap().offset,
+                0
+            );
         }
     });
 }
