@@ -164,13 +164,14 @@ class Cluster:
         """Writes records, and waits until they are acknowledged."""
         wait(self.feed(topic, records))
 
-    def read(self, topic, count=0, seconds=90):
+    def read(self, topic, count=0, seconds=90, group=""):
         """The committed records of a topic, as a list of (key, value).
 
         Waits up to `seconds` until there are `count` different records, and then as long for open transactions.
+        A group starts at its offsets, and commits the end.
         """
         file = self.folder / f"{topic}.txt"
-        wait(self.records("read", topic, seconds, file, count), 2 * seconds + 60)
+        wait(self.records("read", topic, seconds, file, count, group), 2 * seconds + 60)
         return [tuple(line.split("\t")) for line in file.read_text().split("\n")[:-1]]
 
     def transactions(self):
@@ -261,13 +262,13 @@ class Kafka(Cluster):
             if process.wait() != 0:
                 raise SystemExit("Apache Kafka did not start")
 
-    def launch(self, id):
+    def launch(self, id, *more, **environment):
         voters = ",".join(f"{other}@127.0.0.1:{self.port + other - 1 + 5000}" for other in BROKERS)
         settings = [f"controller.quorum.voters={voters}", "default.replication.factor=3",
                     "offsets.topic.replication.factor=3", "transaction.state.log.replication.factor=3",
-                    "transaction.max.timeout.ms=3600000"]
+                    "transaction.max.timeout.ms=3600000", *more]
         return subprocess.Popen([KAFKA, "start", self.folder / f"kafka-{id}", str(self.port + id - 1), *settings],
-                                env=dict(os.environ, KAFKA_NODE_ID=str(id)), stdout=subprocess.DEVNULL)
+                                env=dict(os.environ, KAFKA_NODE_ID=str(id), **environment), stdout=subprocess.DEVNULL)
 
     def kill(self, id):
         os.kill(int((self.folder / f"kafka-{id}" / "pid").read_text()), signal.SIGKILL)
@@ -282,9 +283,9 @@ class Kafka(Cluster):
 
 
 @contextlib.contextmanager
-def cluster(arguments, is_secure=False):
-    """A running cluster of the kind that the arguments ask for. `is_secure` gives varve TLS, passwords and ACLs."""
-    kind = {"varve": Varve, "kafka": Kafka}.get(arguments.against)
+def cluster(arguments, is_secure=False, kind=None):
+    """A running cluster of this kind, or of the one in the arguments. `is_secure` gives varve TLS, passwords and ACLs."""
+    kind = kind or {"varve": Varve, "kafka": Kafka}.get(arguments.against)
     if kind is None:
         raise SystemExit("--against must be varve or kafka, because the suite kills brokers")
     # SIGTERM ends the suite as an exception does, so that all processes are stopped.
@@ -292,8 +293,8 @@ def cluster(arguments, is_secure=False):
     folder = pathlib.Path(tempfile.mkdtemp(prefix="varve-suite-"))
     try:
         brokers = kind(folder, is_secure)
-        brokers.start()
         try:
+            brokers.start()
             yield brokers
         finally:
             brokers.end()

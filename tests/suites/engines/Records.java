@@ -3,6 +3,8 @@ import java.io.Writer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
@@ -13,12 +15,14 @@ import java.util.Set;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.stream.Stream;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.NewPartitionReassignment;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.TransactionListing;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.ElectionType;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
@@ -35,7 +39,8 @@ public final class Records {
             case "create" -> create(servers, topic, Integer.parseInt(arguments[3]));
             case "write" -> write(servers, topic, Path.of(arguments[3]), Integer.parseInt(arguments[4]));
             case "read" -> read(servers, topic, Integer.parseInt(arguments[3]), Path.of(arguments[4]),
-                    Integer.parseInt(arguments[5]));
+                    Integer.parseInt(arguments[5]), arguments[6]);
+            case "elect" -> elect(servers, new TopicPartition(topic, 0), Integer.parseInt(arguments[3]));
             case "transactions" -> transactions(servers, Path.of(arguments[2]));
             default -> throw new IllegalArgumentException(arguments[1]);
         }
@@ -81,21 +86,28 @@ public final class Records {
 
     /**
      * Writes the committed records of a topic to a file, as key and value. Waits until there are `count` different
-     * records, and then reads up to the end of each partition.
+     * records, and then reads up to the end of each partition. If a group is named, it reads and commits.
      */
-    private static void read(Map<String, Object> servers, String topic, int seconds, Path file, int count)
+    private static void read(Map<String, Object> servers, String topic, int seconds, Path file, int count, String group)
             throws IOException {
         Map<String, Object> config = new HashMap<>(servers);
         config.putAll(Map.of("isolation.level", "read_committed", "auto.offset.reset", "earliest", "enable.auto.commit", "false"));
+        if (!group.isEmpty()) {
+            config.put("group.id", group);
+        }
         StringDeserializer text = new StringDeserializer();
         try (KafkaConsumer<String, String> consumer = new KafkaConsumer<>(config, text, text);
                 Writer out = Files.newBufferedWriter(file)) {
             List<TopicPartition> partitions = consumer.partitionsFor(topic).stream()
                     .map(partition -> new TopicPartition(topic, partition.partition())).toList();
-            consumer.assign(partitions);
+            if (group.isEmpty()) {
+                consumer.assign(partitions);
+            } else {
+                consumer.subscribe(List.of(topic));
+            }
             Set<String> found = new HashSet<>();
             long deadline = deadline(seconds);
-            while (found.size() < count && System.nanoTime() < deadline) {
+            while ((consumer.assignment().isEmpty() || found.size() < count) && System.nanoTime() < deadline) {
                 poll(consumer, out, found);
             }
             Map<TopicPartition, Long> ends = ends(servers, partitions);
@@ -106,6 +118,26 @@ public final class Records {
                             + ", positions " + partitions.stream().map(consumer::position).toList());
                 }
                 poll(consumer, out, found);
+            }
+            if (!group.isEmpty()) {
+                consumer.commitSync();
+            }
+        }
+    }
+
+    /** Passes the leadership of a partition from replica to replica, `count` times. */
+    private static void elect(Map<String, Object> servers, TopicPartition partition, int count) throws Exception {
+        try (Admin admin = Admin.create(servers)) {
+            List<Integer> replicas = new ArrayList<>(List.of(1, 2, 3));
+            while (count > 0) {
+                Collections.rotate(replicas, 1);
+                admin.alterPartitionReassignments(Map.of(partition, Optional.of(new NewPartitionReassignment(replicas))))
+                        .all().get();
+                // An election fails if the first replica is the leader already, or is not in sync.
+                if (admin.electLeaders(ElectionType.PREFERRED, Set.of(partition)).partitions().get().get(partition).isEmpty()) {
+                    count--;
+                }
+                Thread.sleep(200);
             }
         }
     }
