@@ -223,6 +223,7 @@ pub(crate) async fn run(
         MirrorCommand::Forget { selection, regex: false } => {
             let mirrors =
                 selection.find(&admin, |mirror| mirror.source.promotion.is_some()).await?;
+            status::print_splits(&mirrors);
             change(&admin, &request(MirrorAction::Forget, &names(&mirrors)), "is an ordinary topic")
                 .await
         }
@@ -353,15 +354,8 @@ async fn resync(admin: &Admin, mut request: ManageMirrorsRequest) -> Result<Vec<
             request.source
         )));
     }
-    let before = admin.list_topics().await?;
-    let result = check_and_change(admin, &request, "follows its source").await;
-    let names: BTreeMap<_, _> = before.iter().map(|topic| (topic.topic_id, &topic.name)).collect();
-    for topic in admin.list_topics().await? {
-        if let Some(former) = names.get(&topic.topic_id).filter(|former| ***former != topic.name) {
-            print_text(&format!("the former records of {former} are in {}", topic.name))?;
-        }
-    }
-    result.map(|()| request.topics)
+    check_and_change(admin, &request, "follows its source").await?;
+    Ok(request.topics)
 }
 
 async fn check_and_change(
@@ -407,6 +401,11 @@ async fn change(
                     has_failed = true;
                 }
                 None => print_text(&format!("{topic} {result}"))?,
+            }
+            let notes =
+                findings.iter().filter(|finding| !finding.is_error && finding.topic == *topic);
+            for note in notes.filter(|_| request.action == MirrorAction::Resync) {
+                print_text(&format!("{topic}: {}", note.text))?;
             }
         }
     }

@@ -91,7 +91,8 @@ message! {
         /// [`CLEANUP_SETTINGS`]. Compaction ends here.
         policy_end: Offset = Offset(0), 0..;
         /// Whether the copied offsets of groups wait for this partition. Then it has all that those
-        /// groups had written. That is not so during its first copy, and after a halt.
+        /// groups had written. That is not so during its first copy, and after a halt. It stays set
+        /// after a failover, and then stops the copies.
         is_awaited: bool = false, 0..;
         /// Set by the promotion.
         cut: Option<MirrorCut> = None, 0..;
@@ -120,7 +121,7 @@ coded! {
         Planned = 0 => "promoted",
         /// The source may have more records.
         Failover = 1 => "failed over",
-        /// The source follows this topic now.
+        /// After either, the source has begun to follow this topic.
         Reversed = 2 => "reversed",
     }
 

@@ -70,6 +70,12 @@ impl TopicImage {
         partitions.filter_map(|(name, partition)| Some((name, partition.mirror?)))
     }
 
+    /// Whether it has the setting `read.only`.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.configs.get(crate::topic_config::READ_ONLY).is_some_and(|value| value == "true")
+    }
+
     /// Whether its older records go to the bucket.
     #[must_use]
     pub fn is_tiered(&self) -> bool {

@@ -5,39 +5,39 @@ use std::collections::BTreeSet;
 use varve_protocol::acl::{Acl, PatternType, ResourceType, WILDCARD};
 
 use crate::fence::fence_acl;
+use crate::source::Failure;
 
-/// The topics of this cluster, as far as the ACLs of one source concern them.
-#[derive(Clone, Debug, Default)]
-pub struct AclTopics<'a> {
-    /// The mirrors that take the ACLs of this source.
-    pub mirrored: BTreeSet<&'a str>,
-    /// The topics to which the source must neither grant nor deny access.
-    pub others: BTreeSet<&'a str>,
-}
+/// A cluster stores no more.
+const ACLS_MAX: usize = 100_000;
 
-/// Chooses the ACLs of the mirrored topics, and all of groups and transactional IDs. It leaves out
-/// those of the cluster, and the fence.
+/// Chooses the ACLs of `topics`, and all of groups and transactional IDs. It leaves out those of the
+/// cluster, and the fence.
 ///
-/// A pattern that also covers another topic is replaced with an ACL for each mirror that it covers.
-#[must_use]
-pub fn choose_acls(originals: &[Acl], topics: &AclTopics<'_>) -> BTreeSet<Acl> {
+/// A pattern is replaced with an ACL for each of `topics` that it covers. Otherwise it would also cover
+/// local topics, and new mirrors before their denials arrive.
+///
+/// # Errors
+/// They are too many.
+pub fn choose_acls(originals: &[Acl], topics: &BTreeSet<&str>) -> Result<BTreeSet<Acl>, Failure> {
     let mut chosen = BTreeSet::new();
     for acl in originals {
         match acl.resource_type {
             ResourceType::Group | ResourceType::TransactionalId => drop(chosen.insert(acl.clone())),
             ResourceType::Topic if acl.name != WILDCARD && *acl == fence_acl(&acl.name) => {}
-            ResourceType::Topic if covered(acl, &topics.others).next().is_none() => {
-                chosen.extend(covered(acl, &topics.mirrored).next().map(|_| acl.clone()));
-            }
-            ResourceType::Topic => chosen.extend(covered(acl, &topics.mirrored).map(|name| Acl {
+            ResourceType::Topic => chosen.extend(covered(acl, topics).map(|name| Acl {
                 pattern_type: PatternType::Literal,
                 name: name.to_owned(),
                 ..acl.clone()
             })),
             ResourceType::Cluster | ResourceType::DelegationToken | ResourceType::User => {}
         }
+        if chosen.len() > ACLS_MAX {
+            return Err(Failure::Request(format!(
+                "the mirrors would need more than {ACLS_MAX} ACLs; create patterns here instead of using --acls"
+            )));
+        }
     }
-    chosen
+    Ok(chosen)
 }
 
 /// The names that a pattern covers are adjacent.
@@ -61,27 +61,25 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(original: Acl, others: &[&str], expected: &[Acl]) {
-        let topics =
-            AclTopics { mirrored: ["ab", "ac"].into(), others: others.iter().copied().collect() };
-        assert_eq!(Vec::from_iter(choose_acls(&[original], &topics)), expected);
+    fn check(original: Acl, expected: &[Acl]) {
+        let chosen = choose_acls(&[original], &["ab", "ac", "b"].into()).unwrap();
+        assert_eq!(Vec::from_iter(chosen), expected);
     }
 
     #[test]
     fn no_copy_covers_another_topic() {
-        check(reading("a+"), &["b"], &[reading("a+")]);
-        check(reading("*"), &[], &[reading("*")]);
-        check(reading("a+"), &["aa"], &[reading("ab"), reading("ac")]);
-        check(reading("*"), &["b"], &[reading("ab"), reading("ac")]);
-        check(reading("b"), &["b"], &[]);
-        check(reading("x+"), &[], &[]);
+        check(reading("a+"), &[reading("ab"), reading("ac")]);
+        check(reading("*"), &[reading("ab"), reading("ac"), reading("b")]);
+        check(reading("ac"), &[reading("ac")]);
+        check(reading("a"), &[]);
+        check(reading("x+"), &[]);
     }
 
     #[test]
     fn the_fence_and_the_cluster_are_left_out() {
-        check(fence_acl("ab"), &[], &[]);
-        check(Acl::allow("User:ann", Operation::Alter, Resource::CLUSTER), &[], &[]);
+        check(fence_acl("ab"), &[]);
+        check(Acl::allow("User:ann", Operation::Alter, Resource::CLUSTER), &[]);
         let group = Acl::allow("User:ann", Operation::Read, Resource::group("billing"));
-        check(group.clone(), &[], &[group]);
+        check(group.clone(), &[group]);
     }
 }

@@ -27,7 +27,7 @@ pub struct Awaited {
 pub enum Wait {
     /// It has all that the groups had written. Later rounds wait for it too.
     Reached,
-    /// The metadata must show that before the offsets are stored.
+    /// It is in its first copy.
     LeftOut,
     ForRecords,
     /// The source may already have committed it, together with the offsets.
@@ -37,19 +37,17 @@ pub enum Wait {
 }
 
 impl Awaited {
-    /// A round is urgent if a promotion has stopped writes. It waits for no partition for long.
     #[must_use]
-    pub fn choose(&self, waited_ms: i64, is_urgent: bool) -> Wait {
-        let is_patient = waited_ms < GRACE_MS;
+    pub fn choose(&self, waited_ms: i64) -> Wait {
         let is_near = self.own.is_some_and(|own| (0..GRACE_MS).contains(&own.lag_ms));
         match (self.source_end, self.own) {
             _ if sabotage::is_on(Sabotage::CopyOffsetsEarly) => Wait::Reached,
             (Some(end), Some(own)) if own.last_stable >= end => Wait::Reached,
-            (None, _) if self.is_awaited && !is_urgent => Wait::ForSource,
-            (None, _) => Wait::LeftOut,
-            _ if is_urgent && !is_patient => Wait::LeftOut,
             (Some(end), Some(own)) if own.high_watermark >= end => Wait::ForTransaction,
-            _ if self.is_awaited || (is_near && is_patient) => Wait::ForRecords,
+            (None, _) if self.is_awaited => Wait::ForSource,
+            (Some(_), _) if self.is_awaited || (is_near && waited_ms < GRACE_MS) => {
+                Wait::ForRecords
+            }
             _ => Wait::LeftOut,
         }
     }
@@ -59,12 +57,12 @@ impl Awaited {
 mod tests {
     use super::*;
 
-    /// The source ends at 10. The results are for a new round, an old one, and an old urgent one.
+    /// The source ends at 10. The results are for a new round, and for an old one.
     #[track_caller]
     fn check(
         is_awaited: bool,
         [last_stable, high_watermark, lag_ms]: [i64; 3],
-        expected: [Wait; 3],
+        expected: [Wait; 2],
     ) {
         let own = MirrorEnds {
             last_stable: Offset(last_stable),
@@ -73,24 +71,17 @@ mod tests {
             ..Default::default()
         };
         let awaited = Awaited { is_awaited, source_end: Some(Offset(10)), own: Some(own) };
-        let rounds = [(0, false), (GRACE_MS, false), (GRACE_MS, true)];
-        assert_eq!(
-            rounds.map(|(waited_ms, is_urgent)| awaited.choose(waited_ms, is_urgent)),
-            expected
-        );
+        assert_eq!([0, GRACE_MS].map(|waited_ms| awaited.choose(waited_ms)), expected);
     }
 
     #[test]
     fn a_round_waits_for_all_but_first_copies() {
         use Wait::*;
-        check(false, [10, 10, -1], [Reached; 3]);
-        check(true, [9, 9, 60_000], [ForRecords, ForRecords, LeftOut]);
-        check(false, [9, 9, -1], [LeftOut; 3]);
-        check(false, [9, 9, 20], [ForRecords, LeftOut, LeftOut]);
-        check(false, [9, 12, 20], [ForTransaction, ForTransaction, LeftOut]);
-        assert_eq!(
-            Awaited { is_awaited: true, source_end: None, own: None }.choose(0, false),
-            ForSource
-        );
+        check(false, [10, 10, -1], [Reached; 2]);
+        check(true, [9, 9, 60_000], [ForRecords; 2]);
+        check(false, [9, 9, -1], [LeftOut; 2]);
+        check(false, [9, 9, 20], [ForRecords, LeftOut]);
+        check(false, [9, 12, 20], [ForTransaction; 2]);
+        assert_eq!(Awaited { is_awaited: true, source_end: None, own: None }.choose(0), ForSource);
     }
 }

@@ -10,7 +10,7 @@ use varve_protocol::messages::manage_mirrors::{MirrorAction, MirrorFinding};
 use varve_protocol::mirror::Promotion;
 use varve_protocol::vocabulary::Offset;
 
-use crate::obstacle::{Obstacle, persist};
+use crate::obstacle::{Obstacle, retry};
 use crate::source::{Failure, Source};
 use crate::verify::{RemoteSide, Side};
 
@@ -32,9 +32,9 @@ pub async fn fail_over(
     timeout: Duration,
 ) -> Result<Vec<MirrorDescription>, Obstacle> {
     let names: Vec<_> = mirrors.iter().map(|mirror| mirror.name.clone()).collect();
-    persist(timeout, |_| (), || commit(admin, mirrors, Promotion::Failover)).await?;
+    retry(timeout, |_| (), || commit(admin, mirrors, Promotion::Failover)).await?;
     let is_offline = |partition: &MirrorPartition| partition.progress.is_none();
-    match persist(timeout, |_| (), || with_cuts(admin, &names, is_offline)).await {
+    match retry(timeout, |_| (), || with_cuts(admin, &names, is_offline)).await {
         Ok(promoted) => Ok(promoted),
         Err(_) => describe(admin, &names).await,
     }
@@ -73,7 +73,7 @@ pub(crate) async fn commit(
         ..Default::default()
     };
     first_error(&admin.manage_mirrors(None, &request).await?.findings)
-        .map_or(Ok(()), |error| Err(Obstacle::lasting(error)))
+        .map_or(Ok(()), |error| Err(Obstacle::fatal(error)))
 }
 
 /// The mirrors, if each partition has its cut or is excused.
@@ -89,7 +89,7 @@ pub(crate) async fn with_cuts(
         };
         if let Some(index) = mirror.partitions.iter().position(|partition| !is_done(partition)) {
             let name = &mirror.name;
-            return Err(Obstacle::passing(format_args!(
+            return Err(Obstacle::retriable(format_args!(
                 "{name}/{index} takes no records yet; see varve why partition {name}/{index}"
             )));
         }
@@ -106,9 +106,9 @@ pub(crate) async fn describe(
     let mut mirrors = admin.describe_mirrors().await?.mirrors;
     mirrors.retain(|mirror| missing.remove(&mirror.name));
     // The metadata of a broker can lack a new topic.
-    missing
-        .first()
-        .map_or(Ok(mirrors), |name| Err(Obstacle::passing(format_args!("{name} is not a mirror"))))
+    missing.first().map_or(Ok(mirrors), |name| {
+        Err(Obstacle::retriable(format_args!("{name} is not a mirror")))
+    })
 }
 
 pub(crate) fn first_error(findings: &[MirrorFinding]) -> Option<String> {

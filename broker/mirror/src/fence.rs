@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use futures_util::future::join_all;
-use varve_client::{AdminError, ConfigChange, ConfigResource};
+use varve_client::{AdminError, ConfigChange, ConfigOperation, ConfigResource};
 use varve_protocol::acl::{
     ANY_USER, Acl, AclFilter, Operation, PatternFilter, PatternType, Permission, Resource,
     ResourceType, WILDCARD,
@@ -15,6 +15,7 @@ use varve_protocol::acl::{
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::DescribeAclsRequest;
 use varve_protocol::messages::describe_mirrors::MirrorDescription;
+use varve_protocol::mirror::Promotion;
 
 use crate::obstacle::Obstacle;
 use crate::source::{Failure, Link, Source, checked};
@@ -76,12 +77,18 @@ impl Fence {
         let asking = brokers.iter().map(async |broker| {
             match self.is_shown(&source.link(*broker).await?, topics).await? {
                 true => Ok(()),
-                false => Err(Obstacle::passing(format_args!(
+                false => Err(Obstacle::retriable(format_args!(
                     "broker {broker} of the source does not show it"
                 ))),
             }
         });
         join_all(asking).await.into_iter().collect()
+    }
+
+    /// Whether one broker of the source shows it for all topics.
+    pub(crate) async fn is_set(self, source: &Source, topics: &[&str]) -> Result<bool, Failure> {
+        let broker = *source.locate(&[]).await?.brokers.first().ok_or(Failure::Incomplete)?;
+        self.is_shown(&source.link(broker).await?, topics).await
     }
 
     async fn is_shown(self, link: &Link, topics: &[&str]) -> Result<bool, Failure> {
@@ -139,12 +146,18 @@ pub async fn unfence(
     let located = source.locate(&topics).await?;
     for mirror in mirrors {
         located.followed(&mirror.source)?;
+        if mirror.source.promotion == Some(Promotion::Reversed) {
+            return Err(Obstacle::fatal(format_args!(
+                "the source of {} is a mirror; promote it there",
+                mirror.name
+            )));
+        }
         let is_unchanged = mirror.partitions.iter().all(|partition| {
             let end = partition.progress.as_ref().map(|progress| progress.end);
             partition.state.cut.is_none_or(|cut| cut.offset.is_some() && cut.offset == end)
         });
         if !is_unchanged {
-            return Err(Obstacle::lasting(format_args!(
+            return Err(Obstacle::fatal(format_args!(
                 "{} is promoted, and may have records that the source lacks; docs/tasks/migrate.md describes the way back",
                 mirror.name
             )));
@@ -217,9 +230,12 @@ async fn alter(
             Err(AdminError::Transport { source, .. })
                 if matches!(*source, varve_client::RequestError::Unsupported { .. }) =>
             {
-                Err(Obstacle::lasting(format_args!(
-                    "Kafka before 2.3 cannot change a single setting; set {MESSAGE_BYTES} of {topic} with kafka-configs, \
-                     to {FENCE_BYTES} for a fence"
+                let advice = match &change.operation {
+                    ConfigOperation::Set(value) => format!("set {}={value}", change.name),
+                    _ => format!("delete {}", change.name),
+                };
+                Err(Obstacle::fatal(format_args!(
+                    "Kafka before 2.3 cannot change a single setting; {advice} on {topic} with kafka-configs"
                 )))
             }
             altered => Ok(altered?),
@@ -247,7 +263,7 @@ async fn check_readers(source: &Source, topics: &[&str]) -> Result<(), Obstacle>
             .all(|entry| entry.name != OPEN_WITHOUT_ACLS || entry.value.as_deref() == Some("false"))
     });
     is_closed.then_some(()).ok_or_else(|| {
-        Obstacle::lasting(format_args!(
+        Obstacle::fatal(format_args!(
             "{topic} has no ACL at the source, so the fence would lock out its readers if {OPEN_WITHOUT_ACLS} is \
              true; first allow them and the mirror Read and DescribeConfigs on the topic"
         ))

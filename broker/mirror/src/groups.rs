@@ -60,13 +60,21 @@ pub struct GroupOffsets {
     pub offsets: Result<BTreeMap<TopicPartition, CommittedOffset>, Failure>,
 }
 
-/// An offset that a group has at the source, and not here.
+/// A group has different offsets of a partition in the two clusters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherOffset {
     group: String,
     partition: TopicPartition,
     source_offset: i64,
     own_offset: Option<i64>,
+}
+
+impl GroupOffsets {
+    /// Whether it is known to have none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.offsets.as_ref().is_ok_and(BTreeMap::is_empty)
+    }
 }
 
 impl GroupFilter {
@@ -114,7 +122,7 @@ impl GroupFilter {
 }
 
 impl Source {
-    /// The groups that have offsets which `filter` takes, and those that cannot be read.
+    /// The groups that have offsets which `filter` takes, those that cannot be read, and `expected` ones.
     ///
     /// A listing lacks the groups whose coordinator is being elected. So it also asks for `expected`, as far as
     /// the user may. With `is_stable`, a group fails while a transaction changes its offsets.
@@ -134,12 +142,16 @@ impl Source {
         let mut all: BTreeMap<_, _> = expected.iter().map(|id| (&**id, None)).collect();
         all.extend(listed.iter().map(|listing| (&*listing.group, Some(listing))));
         let all = Vec::from_iter(all);
+        let expected: BTreeSet<_> = expected.iter().map(String::as_str).collect();
         let mut groups = Vec::new();
         let mut bytes = 0;
         for part in all.chunks(CONCURRENT_GROUPS_MAX) {
             let reading =
                 part.iter().map(|(id, listing)| self.group(filter, id, *listing, is_stable));
-            for group in join_all(reading).await.into_iter().flatten() {
+            let groups_read = join_all(reading).await.into_iter().flatten();
+            for group in
+                groups_read.filter(|group| !group.is_empty() || expected.contains(&*group.id))
+            {
                 let offsets = group.offsets.iter().flatten();
                 let sizes = offsets.map(|(at, committed)| {
                     OFFSET_BYTES + at.topic.len() + committed.metadata.len()
@@ -171,7 +183,6 @@ impl Source {
         let is_wanted =
             |at: &TopicPartition| topics.iter().any(|topics| topics.contains(&*at.topic));
         match self.group_offsets(id, is_share, is_stable, &is_wanted).await {
-            Ok(offsets) if offsets.is_empty() => None,
             Err(Failure::Rejected(ErrorCode::GroupAuthorizationFailed)) if listing.is_none() => {
                 None
             }
@@ -218,6 +229,7 @@ pub(crate) async fn compare_offsets(
     groups: &[GroupOffsets],
 ) -> Result<Vec<OtherOffset>, Failure> {
     let mut others = Vec::new();
+    let groups: Vec<_> = groups.iter().filter(|group| !group.is_empty()).collect();
     for part in groups.chunks(CONCURRENT_GROUPS_MAX) {
         let reading =
             part.iter().map(|group| own.group_offsets(&group.id, group.is_share, false, &|_| true));
@@ -260,13 +272,10 @@ impl OtherOffset {
 impl fmt::Display for OtherOffset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { group, partition, source_offset, own_offset } = self;
+        let own = own_offset.map_or("none".to_owned(), |offset| offset.to_string());
         write!(
             f,
-            "group {group:?} has the offset {source_offset} of {partition} at the source, but "
-        )?;
-        match own_offset {
-            Some(offset) => write!(f, "{offset} here"),
-            None => f.write_str("none here"),
-        }
+            "group {group:?} has the offset {source_offset} of {partition} at the source, but {own} here"
+        )
     }
 }

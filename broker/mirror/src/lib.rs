@@ -31,7 +31,7 @@ mod strays;
 mod test_batches;
 mod verify;
 
-pub use acls::{AclTopics, choose_acls};
+pub use acls::choose_acls;
 pub use awaited::{Awaited, Wait};
 pub use failover::{AbortedAtCut, aborted_at_cut, fail_over};
 pub use fence::{Fence, unfence};

@@ -18,16 +18,16 @@ const QUIET_ATTEMPTS_MAX: u32 = 40;
 pub struct Obstacle {
     text: String,
     /// Whether waiting cannot remove it.
-    is_final: bool,
+    is_fatal: bool,
 }
 
 impl Obstacle {
-    pub(crate) fn passing(text: impl Display) -> Self {
-        Self { text: text.to_string(), is_final: false }
+    pub(crate) fn retriable(text: impl Display) -> Self {
+        Self { text: text.to_string(), is_fatal: false }
     }
 
-    pub(crate) fn lasting(text: impl Display) -> Self {
-        Self { text: text.to_string(), is_final: true }
+    pub(crate) fn fatal(text: impl Display) -> Self {
+        Self { text: text.to_string(), is_fatal: true }
     }
 
     /// Says what has failed.
@@ -38,22 +38,22 @@ impl Obstacle {
 
 impl From<Failure> for Obstacle {
     fn from(failure: Failure) -> Self {
-        let is_final = match failure {
+        let is_fatal = match failure {
             Failure::OtherCluster | Failure::OtherTopic => true,
-            Failure::Rejected(code) => is_final(code),
+            Failure::Rejected(code) => is_fatal(code),
             _ => false,
         };
-        Self { text: failure.to_string(), is_final }
+        Self { text: failure.to_string(), is_fatal }
     }
 }
 
 impl From<AdminError> for Obstacle {
     fn from(error: AdminError) -> Self {
-        Self { is_final: error.code().is_some_and(is_final), text: error.to_string() }
+        Self { is_fatal: error.code().is_some_and(is_fatal), text: error.to_string() }
     }
 }
 
-fn is_final(code: ErrorCode) -> bool {
+fn is_fatal(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::TopicAuthorizationFailed
@@ -65,18 +65,18 @@ fn is_final(code: ErrorCode) -> bool {
     )
 }
 
-/// Repeats `attempt` until it succeeds, meets a lasting obstacle, or `timeout` passes. Calls `on_slow` once.
-pub(crate) async fn persist<T, F: Future<Output = Result<T, Obstacle>>>(
+/// Repeats `attempt` until it succeeds, meets a fatal obstacle, or `timeout` passes. Calls `on_slow` once.
+pub(crate) async fn retry<T, F: Future<Output = Result<T, Obstacle>>>(
     timeout: Duration,
     on_slow: impl Fn(&Obstacle),
     attempt: impl Fn() -> F,
 ) -> Result<T, Obstacle> {
-    let mut last = Obstacle::passing("a cluster does not respond");
+    let mut last = Obstacle::retriable("a cluster does not respond");
     let attempts = async {
         let mut count = 0_u32;
         loop {
             match attempt().await {
-                Err(obstacle) if !obstacle.is_final => last = obstacle,
+                Err(obstacle) if !obstacle.is_fatal => last = obstacle,
                 result => return result,
             }
             count += 1;
@@ -87,5 +87,5 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T, Obstacle>>>(
         }
     };
     let result = tokio::time::timeout(timeout, attempts).await;
-    result.unwrap_or_else(|_| Err(Obstacle::passing(format_args!("after {timeout:?}, {last}"))))
+    result.unwrap_or_else(|_| Err(Obstacle::retriable(format_args!("after {timeout:?}, {last}"))))
 }

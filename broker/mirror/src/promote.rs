@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -27,7 +28,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use crate::failover::{commit, describe, first_error, with_cuts};
 use crate::fence::Fence;
 use crate::groups::{GroupFilter, GroupOffsets, OtherOffset, compare_offsets};
-use crate::obstacle::{Obstacle, persist};
+use crate::obstacle::{Obstacle, retry};
 use crate::source::{Edge, Failure, Position, Source};
 
 /// Writes stop for about as long as the mirrors are behind.
@@ -63,7 +64,7 @@ pub enum Note {
     },
     /// The group still has members at the source.
     RunningGroup(String),
-    /// A group has committed here, and is further than at the source.
+    /// A group is further here than at the source.
     MovedGroup(OtherOffset),
 }
 
@@ -78,20 +79,15 @@ pub struct PromoteError {
 /// How far a promotion has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// This run has changed nothing.
+    /// This run has only copied offsets.
     Checking,
     /// The source may reject records, and the mirrors still follow.
     Fenced,
     /// The topics may be promoted.
     Committing,
     Promoted,
-}
-
-/// The groups whose offsets are copied.
-#[derive(Default)]
-struct Groups {
-    at_source: Vec<GroupOffsets>,
-    notes: Vec<Note>,
+    /// The topics are promoted, but have not kept all records until then.
+    Diverged,
 }
 
 /// For each partition of the source.
@@ -103,11 +99,11 @@ impl Promote<'_> {
     /// # Errors
     /// Why it would fail.
     pub async fn check(&self) -> Result<Option<Fence>, Obstacle> {
-        let mirrors = self.persist(|| self.describe(self.topics)).await?;
+        let mirrors = self.retry(|| self.describe(self.topics)).await?;
         if let Some(mirror) =
             mirrors.iter().find(|mirror| mirror.source.promotion == Some(Promotion::Failover))
         {
-            return Err(Obstacle::lasting(format_args!(
+            return Err(Obstacle::fatal(format_args!(
                 "{} has failed over, so it may lack records; run `varve mirror resync` at its source",
                 mirror.name
             )));
@@ -116,28 +112,29 @@ impl Promote<'_> {
         let topics: Vec<_> = names.iter().map(String::as_str).collect();
         let mut fence = None;
         if let Some(first) = topics.first() {
-            let ends = self.persist(|| self.source_offsets(&mirrors, Edge::LogEnd)).await?;
+            let ends = self.retry(|| self.source_offsets(&mirrors, Edge::LogEnd)).await?;
             if self.sets_fence {
                 let choose = async || {
                     let fence = Fence::choose(self.source, first).await?;
                     fence.check(self.source, &topics).await.map(|()| fence)
                 };
-                fence = Some(
-                    self.persist(choose).await.map_err(|error| error.during("plan the fence"))?,
-                );
+                fence =
+                    Some(self.retry(choose).await.map_err(|error| error.during("plan the fence"))?);
             }
-            self.persist(|| self.check_progress(&names, &ends)).await?;
-            let groups = self.persist(|| self.copy_groups(&mirrors)).await?;
-            self.persist(|| self.check_starts(&mirrors, &groups.at_source)).await?;
+            self.retry(|| self.check_progress(&names, &ends)).await?;
+            let groups = self.retry(|| self.check_groups(&mirrors)).await?;
+            self.retry(|| self.check_starts(&mirrors, &groups)).await?;
         }
         if let Some(name) = self.reverse_as {
             if !topics.is_empty() && fence != Some(Fence::ReadOnly) {
-                return Err(Obstacle::lasting(
+                return Err(Obstacle::fatal(
                     "only a fenced varve cluster can follow its former mirrors",
                 ));
             }
-            self.persist(|| self.reverse(name, true)).await?;
+            self.retry(|| self.reverse(name, true)).await?;
+            self.retry(|| self.check_reversal(&mirrors)).await?;
         }
+        self.retry(|| self.check_earlier(&mirrors)).await?;
         Ok(fence)
     }
 
@@ -147,44 +144,41 @@ impl Promote<'_> {
     /// [`PromoteError`].
     pub async fn run(&self) -> Result<Vec<MirrorDescription>, PromoteError> {
         let at = |stage| move |obstacle| PromoteError { stage, obstacle };
+        // The checks must cover all topics that are promoted below.
+        let mut mirrors =
+            self.retry(|| self.describe(self.topics)).await.map_err(at(Stage::Checking))?;
+        mirrors.retain(|mirror| mirror.source.promotion.is_none());
         let fence = self.check().await.map_err(at(Stage::Checking))?;
-        let mirrors =
-            self.persist(|| self.describe(self.topics)).await.map_err(at(Stage::Checking))?;
         let names = following(&mirrors);
         let topics: Vec<_> = names.iter().map(String::as_str).collect();
         let stage = if fence.is_some() { Stage::Fenced } else { Stage::Checking };
         if let Some(fence) = fence {
-            let set = self.persist(|| fence.set(self.source, &topics)).await;
+            let set = self.retry(|| fence.set(self.source, &topics)).await;
             set.map_err(|error| error.during("set the fence")).map_err(at(stage))?;
             (self.on_note)(Note::Fenced(fence));
         }
-        if !names.is_empty() {
-            let groups = self.persist(|| self.drain(&names, fence)).await.map_err(at(stage))?;
-            groups.notes.into_iter().for_each(self.on_note);
-        }
-
         let admin = self.own.client().admin();
-        if self.reverse_as.is_some() {
-            self.persist(|| self.check_cuts(&mirrors)).await.map_err(at(stage))?;
+        let mut ends = Offsets::new();
+        if !mirrors.is_empty() {
+            ends = self.retry(|| self.drain(&names, fence)).await.map_err(at(stage))?;
+            let committed = self.retry(|| commit(&admin, &mirrors, Promotion::Planned)).await;
+            committed.map_err(at(Stage::Committing))?;
         }
-        let promotion =
-            if self.reverse_as.is_some() { Promotion::Reversed } else { Promotion::Planned };
-        self.persist(|| commit(&admin, &mirrors, promotion))
-            .await
-            .map_err(at(Stage::Committing))?;
-        let promoted = self.persist(|| with_cuts(&admin, self.topics, |_| false)).await;
+        let promoted = self.retry(|| with_cuts(&admin, self.topics, |_| false)).await;
         let promoted = promoted.map_err(at(Stage::Promoted))?;
+        check_cuts(&promoted, &ends).map_err(at(Stage::Diverged))?;
         if let Some(name) = self.reverse_as {
-            self.persist(|| self.reverse(name, false)).await.map_err(at(Stage::Promoted))?;
+            self.retry(|| self.check_unchanged(&promoted)).await.map_err(at(Stage::Promoted))?;
+            self.retry(|| self.reverse(name, false)).await.map_err(at(Stage::Promoted))?;
         }
         Ok(promoted)
     }
 
-    async fn persist<T, F: Future<Output = Result<T, Obstacle>>>(
+    async fn retry<T, F: Future<Output = Result<T, Obstacle>>>(
         &self,
         attempt: impl Fn() -> F,
     ) -> Result<T, Obstacle> {
-        persist(self.timeout, |obstacle| (self.on_note)(Note::Waiting(obstacle.clone())), attempt)
+        retry(self.timeout, |obstacle| (self.on_note)(Note::Waiting(obstacle.clone())), attempt)
             .await
     }
 
@@ -202,7 +196,7 @@ impl Promote<'_> {
                 .as_ref()
                 .is_some_and(|progress| (0..=LAG_MS_MAX).contains(&progress.lag_ms))
             {
-                return Err(Obstacle::passing(format_args!(
+                return Err(Obstacle::retriable(format_args!(
                     "{name} is more than {LAG_MS_MAX} ms behind its source; see varve mirror status"
                 )));
             }
@@ -210,11 +204,11 @@ impl Promote<'_> {
         check_stable(&self.source_offsets(&mirrors, Edge::LastStable).await?, ends)
     }
 
-    /// One attempt to get all records and offsets of the fenced source.
-    async fn drain(&self, names: &[String], fence: Option<Fence>) -> Result<Groups, Obstacle> {
+    /// One attempt to get all records and offsets of the fenced source. Returns its ends.
+    async fn drain(&self, names: &[String], fence: Option<Fence>) -> Result<Offsets, Obstacle> {
         let mirrors = self.describe(names).await?;
         if sabotage::is_on(Sabotage::PromoteWithoutWaiting) {
-            return Ok(Groups::default());
+            return Ok(Offsets::new());
         }
         let ends = self.source_offsets(&mirrors, Edge::LogEnd).await?;
         check_stable(&self.source_offsets(&mirrors, Edge::LastStable).await?, &ends)?;
@@ -228,7 +222,7 @@ impl Promote<'_> {
             }
         }
         if let Some((name, end)) = lacking.first_key_value() {
-            return Err(Obstacle::passing(format_args!(
+            return Err(Obstacle::retriable(format_args!(
                 "{name} does not end at offset {end} like its source; stop the writers that pass the fence, \
                  and see varve mirror status"
             )));
@@ -238,51 +232,89 @@ impl Promote<'_> {
         } else {
             QUIET_TIME
         });
-        let groups = match sabotage::is_on(Sabotage::PromoteWithoutOffsets) {
-            true => Groups::default(),
-            false => self.copy_groups(&mirrors).await?,
-        };
+        if !sabotage::is_on(Sabotage::PromoteWithoutOffsets) {
+            // A round waits for all mirrors of the source. Stopped groups need none.
+            let groups = self.read_groups(&mirrors).await?;
+            if compare_offsets(self.own, &groups).await?.iter().any(OtherOffset::is_behind) {
+                self.copy_groups(&mirrors, &groups).await?;
+            }
+        }
         quiet.await;
         match self.source_offsets(&mirrors, Edge::LogEnd).await? == ends {
-            true => Ok(groups),
-            false => Err(Obstacle::passing(
+            true => Ok(ends),
+            false => Err(Obstacle::retriable(
                 "the source still takes records; stop the writers that pass the fence",
             )),
         }
     }
 
-    /// Has the brokers copy the offsets, and checks the result with the login of the operator.
-    async fn copy_groups(&self, mirrors: &[MirrorDescription]) -> Result<Groups, Obstacle> {
-        let mirrors = mirrors.iter().filter(|mirror| mirror.source.promotion.is_none());
-        let admin = self.own.client().admin();
-        let known: Vec<_> =
-            admin.list_groups(&[], &[]).await?.into_iter().map(|listing| listing.group).collect();
-        let filter = GroupFilter::new(mirrors.clone().map(|mirror| &mirror.source))?;
-        let groups = self.source.groups(&filter, &known, true).await?;
+    /// The groups of the source, with the login of the operator.
+    async fn read_groups(
+        &self,
+        mirrors: &[MirrorDescription],
+    ) -> Result<Vec<GroupOffsets>, Obstacle> {
+        let listed = self.own.client().admin().list_groups(&[], &[]).await?;
+        let known: Vec<_> = listed.into_iter().map(|listing| listing.group).collect();
+        let groups = self.source.groups(&group_filter(mirrors)?, &known, true).await?;
+        // Its next commits would be replaced with their older copies.
+        match groups
+            .iter()
+            .find(|group| group.is_running && !group.is_empty() && self.reverse_as.is_some())
+        {
+            Some(group) => Err(Obstacle::retriable(format_args!(
+                "group {:?} still runs at the source; stop it before the source becomes a mirror",
+                group.id
+            ))),
+            None => Ok(groups),
+        }
+    }
+
+    /// Has the brokers copy the offsets, and checks the result. Returns the offsets that are further here.
+    async fn copy_groups(
+        &self,
+        mirrors: &[MirrorDescription],
+        groups: &[GroupOffsets],
+    ) -> Result<Vec<OtherOffset>, Obstacle> {
         let request = ManageMirrorsRequest {
             action: MirrorAction::Sync,
-            topics: mirrors.map(|mirror| mirror.name.clone()).collect(),
+            topics: following(mirrors),
             groups: groups.iter().map(|group| group.id.clone()).collect(),
             ..Default::default()
         };
-        if let Some(error) = first_error(&admin.manage_mirrors(None, &request).await?.findings) {
-            return Err(Obstacle::passing(error));
+        if let Some(error) =
+            first_error(&self.own.client().admin().manage_mirrors(None, &request).await?.findings)
+        {
+            return Err(Obstacle::retriable(error));
         }
-        let mut others = compare_offsets(self.own, &groups).await?;
-        if let Some(behind) = others.iter().find(|other| other.is_behind()) {
-            return Err(Obstacle::passing(format_args!(
-                "{behind}; allow the user of the brokers Describe on the group at the source, and delete \
-                 offsets that the group has committed here"
-            )));
+        let others = compare_offsets(self.own, groups).await?;
+        match others.iter().find(|other| other.is_behind()) {
+            Some(behind) => Err(Obstacle::retriable(format_args!(
+                "{behind}; if the group has committed here, delete those offsets with varve group delete; \
+                 otherwise allow the user of the brokers Describe on the group at the source"
+            ))),
+            None => Ok(others),
         }
+    }
+
+    /// Copies the offsets while writes continue, and notes the groups that would not continue where they are
+    /// at the source.
+    async fn check_groups(
+        &self,
+        mirrors: &[MirrorDescription],
+    ) -> Result<Vec<GroupOffsets>, Obstacle> {
+        let groups = self.read_groups(mirrors).await?;
+        let mut others = self.copy_groups(mirrors, &groups).await?;
         // The copy of a running group can be newer than what was read above.
-        let running: BTreeSet<_> =
-            groups.iter().filter(|group| group.is_running).map(|group| &*group.id).collect();
+        let running: BTreeSet<_> = groups
+            .iter()
+            .filter(|group| group.is_running && !group.is_empty())
+            .map(|group| &*group.id)
+            .collect();
         others.retain(|other| !running.contains(other.group()));
         others.dedup_by(|other, first| other.group() == first.group());
         let running = running.into_iter().map(|id| Note::RunningGroup(id.to_owned()));
-        let notes = running.chain(others.into_iter().map(Note::MovedGroup)).collect();
-        Ok(Groups { at_source: groups, notes })
+        running.chain(others.into_iter().map(Note::MovedGroup)).for_each(self.on_note);
+        Ok(groups)
     }
 
     /// A mirror that has begun later than its source must have what the groups still read.
@@ -291,56 +323,114 @@ impl Promote<'_> {
         mirrors: &[MirrorDescription],
         groups: &[GroupOffsets],
     ) -> Result<(), Obstacle> {
-        let mut starts = self.source_offsets(mirrors, Edge::Start).await?;
-        let own_starts = self.own.offsets(starts.keys().cloned(), OffsetSpec::Earliest).await?;
-        if own_starts.len() < starts.len() {
-            return Err(Obstacle::passing("a partition has no leader; see varve cluster health"));
-        }
-        // A mirror can also be ahead for a moment, because it follows the trims of its source.
-        let begun: BTreeMap<_, _> =
-            partitions(mirrors).map(|(_, name, partition)| (name, partition.state.start)).collect();
-        starts.retain(|name, start| {
-            *start < own_starts[name] && begun.get(name).is_some_and(|begun| *start < *begun)
-        });
+        let following = mirrors.iter().filter(|mirror| mirror.source.promotion.is_none());
+        let missing = self.missing_starts(following.collect()).await?;
         for group in groups {
             for (name, committed) in group.offsets.iter().flatten() {
-                if starts
+                if missing
                     .get(name)
-                    .is_some_and(|start| (start.0..own_starts[name].0).contains(&committed.offset))
+                    .is_some_and(|missing| missing.contains(&Offset(committed.offset)))
                 {
-                    return Err(Obstacle::lasting(format_args!(
+                    return Err(Obstacle::fatal(format_args!(
                         "group {:?} is at offset {} of {name}, before the first record of the mirror; let it read \
-                         on at the source, or start the mirror again without --from",
+                         on at the source, or start the mirror again from its first record",
                         group.id, committed.offset
                     )));
                 }
             }
         }
-        for (partition, start) in starts {
-            (self.on_note)(Note::EarlierRecords {
-                count: own_starts[&partition] - start,
-                partition,
-            });
+        for (partition, missing) in missing {
+            (self.on_note)(Note::EarlierRecords { partition, count: missing.end - missing.start });
         }
         Ok(())
     }
 
-    /// The source of an earlier promotion can follow only if it still ends at the cuts.
-    async fn check_cuts(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
-        let planned =
+    /// The offsets that the source has before the first ones of these mirrors: after `--from`, or after the undo
+    /// of a trim.
+    async fn missing_starts(
+        &self,
+        mirrors: Vec<&MirrorDescription>,
+    ) -> Result<BTreeMap<TopicPartition, Range<Offset>>, Obstacle> {
+        let names = mirrors.iter().flat_map(|mirror| partitions(std::slice::from_ref(*mirror)));
+        let names: Vec<_> = names.map(|(_, name, _)| name).collect();
+        // In this order, because a mirror follows the trims of its source.
+        let own_starts = self.own.offsets(names.iter().cloned(), OffsetSpec::Earliest).await?;
+        if own_starts.len() < names.len() {
+            return Err(Obstacle::retriable("a partition has no leader; see varve cluster health"));
+        }
+        let starts = self.offsets_of(mirrors, Edge::Start).await?;
+        let missing = own_starts
+            .into_iter()
+            .filter_map(|(name, end)| Some((name.clone(), *starts.get(&name)?..end)));
+        Ok(missing.filter(|(_, missing)| !missing.is_empty()).collect())
+    }
+
+    /// The source would trim the records that this cluster lacks, without an undo.
+    async fn check_reversal(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
+        match self.missing_starts(self.not_followed(mirrors).await?).await?.first_key_value() {
+            Some((name, missing)) => Err(Obstacle::fatal(format_args!(
+                "only the source has the offsets {} to {} of {name}, and would delete them as a mirror; \
+                 trim them there first, or leave out --reverse",
+                missing.start,
+                missing.end.0 - 1
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// An earlier promotion is complete only while its source is fenced, and has no later records.
+    async fn check_earlier(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
+        let promoted =
             mirrors.iter().filter(|mirror| mirror.source.promotion == Some(Promotion::Planned));
-        let planned: Vec<_> = planned.map(|mirror| mirror.name.clone()).collect();
-        if planned.is_empty() {
+        let promoted = match self.reverse_as {
+            Some(_) => self
+                .not_followed(mirrors)
+                .await?
+                .into_iter()
+                .filter(|mirror| mirror.source.promotion.is_some())
+                .collect(),
+            None => Vec::from_iter(promoted),
+        };
+        let Some(first) = promoted.first() else { return Ok(()) };
+        for (mirror, name, partition) in
+            promoted.iter().flat_map(|mirror| partitions(std::slice::from_ref(*mirror)))
+        {
+            if let Some(fault) = partition
+                .fault(&mirror.source)
+                .filter(|_| partition.health() == MirrorHealth::Split)
+            {
+                return Err(Obstacle::fatal(format_args!(
+                    "{name} was promoted earlier, and {fault}"
+                )));
+            }
+        }
+        if !self.sets_fence {
             return Ok(());
         }
-        let mirrors = with_cuts(&self.own.client().admin(), &planned, |_| false).await?;
-        let ends = self.offsets_of(mirrors.iter().collect(), Edge::LogEnd).await?;
-        let cuts: Offsets = partitions(&mirrors)
-            .filter_map(|(_, name, partition)| Some((name, partition.state.cut_offset()?)))
-            .collect();
-        (ends == cuts).then_some(()).ok_or(Obstacle::lasting(
-            "the source has changed since the promotion, so it cannot follow in place",
+        let topics: Vec<_> = promoted.iter().map(|mirror| &*mirror.name).collect();
+        let fence = Fence::choose(self.source, &first.name).await?;
+        fence.is_set(self.source, &topics).await?.then_some(()).ok_or(Obstacle::fatal(
+            "a topic was promoted earlier, and its source is not fenced; delete the topic here and start \
+             its mirror again, or run varve mirror forget",
         ))
+    }
+
+    /// The mirrors that the source does not follow yet.
+    async fn not_followed<'m>(
+        &self,
+        mirrors: &'m [MirrorDescription],
+    ) -> Result<Vec<&'m MirrorDescription>, Obstacle> {
+        let theirs = self.source.client().admin().describe_mirrors().await?.mirrors;
+        let followed = BTreeSet::from_iter(following(&theirs));
+        Ok(mirrors.iter().filter(|mirror| !followed.contains(&mirror.name)).collect())
+    }
+
+    /// A topic of the source can follow in place only if it still ends at the cuts.
+    async fn check_unchanged(&self, promoted: &[MirrorDescription]) -> Result<(), Obstacle> {
+        let remaining = self.not_followed(promoted).await?;
+        check_cuts(promoted, &self.offsets_of(remaining, Edge::LogEnd).await?).map_err(|error| {
+            Obstacle::fatal(format_args!("{error}; run varve mirror resync at the source"))
+        })
     }
 
     async fn reverse(&self, name: &str, validate_only: bool) -> Result<(), Obstacle> {
@@ -363,8 +453,8 @@ impl Promote<'_> {
             };
             let response = admin.manage_mirrors(broker, &request).await.map_err(Obstacle::from);
             let result = response.and_then(|response| match first_error(&response.findings) {
-                Some(error) if validate_only => Err(Obstacle::lasting(error)),
-                Some(error) => Err(Obstacle::passing(error)),
+                Some(error) if validate_only => Err(Obstacle::fatal(error)),
+                Some(error) => Err(Obstacle::retriable(error)),
                 None => Ok(()),
             });
             result.map_err(|error| error.during("make the source follow"))?;
@@ -414,7 +504,7 @@ impl Promote<'_> {
         let ask = async |(broker, positions): (&i32, &Vec<Position<'_>>)| {
             let name = |at: &Position<'_>| TopicPartition::new(at.topic, at.partition.0);
             if *broker < 0 {
-                return Err(Obstacle::passing(format_args!(
+                return Err(Obstacle::retriable(format_args!(
                     "{} has no leader at the source",
                     name(&positions[0])
                 )));
@@ -455,21 +545,40 @@ fn check_health(
     let fault = partition.fault(&mirror.source).map(|fault| format!("{name}: {fault}"));
     match (partition.health(), fault) {
         (MirrorHealth::Paused, _) => {
-            Err(Obstacle::lasting(format_args!("{name} is paused; run varve mirror resume")))
+            Err(Obstacle::fatal(format_args!("{name} is paused; run varve mirror resume")))
         }
-        (MirrorHealth::Halted, Some(fault)) => Err(Obstacle::lasting(fault)),
-        (_, Some(fault)) => Err(Obstacle::passing(fault)),
-        _ if partition.state.is_unverified() => Err(Obstacle::passing(format_args!(
+        (MirrorHealth::Halted, Some(fault)) => Err(Obstacle::fatal(fault)),
+        (_, Some(fault)) => Err(Obstacle::retriable(fault)),
+        _ if partition.state.is_unverified() => Err(Obstacle::retriable(format_args!(
             "{name} has copied compacted records, and is not verified yet"
         ))),
         _ => Ok(()),
     }
 }
 
+fn group_filter(mirrors: &[MirrorDescription]) -> Result<GroupFilter, Failure> {
+    GroupFilter::new(
+        mirrors.iter().map(|mirror| &mirror.source).filter(|source| source.promotion.is_none()),
+    )
+}
+
+/// An unclean election can take records from a mirror after its last check.
+fn check_cuts(promoted: &[MirrorDescription], ends: &Offsets) -> Result<(), Obstacle> {
+    let cuts: Offsets = partitions(promoted)
+        .filter_map(|(_, name, partition)| Some((name, partition.state.cut_offset()?)))
+        .collect();
+    match ends.iter().find(|(name, end)| cuts.get(name) != Some(end)) {
+        Some((name, end)) => Err(Obstacle::fatal(format_args!(
+            "the source of {name} ends at offset {end}, which is not its cut"
+        ))),
+        None => Ok(()),
+    }
+}
+
 fn check_stable(last_stable: &Offsets, ends: &Offsets) -> Result<(), Obstacle> {
     match last_stable.iter().find(|(name, offset)| ends.get(name).is_some_and(|end| *offset < end))
     {
-        Some((name, offset)) => Err(Obstacle::passing(format_args!(
+        Some((name, offset)) => Err(Obstacle::retriable(format_args!(
             "the source has an open transaction or unreplicated records at offset {offset} of {name}; let its \
              producer end the transaction, or abort it"
         ))),
@@ -489,7 +598,10 @@ impl fmt::Display for Note {
                 )
             }
             Self::MovedGroup(offset) => {
-                write!(f, "warning: {offset}; it keeps what it has committed here")
+                write!(
+                    f,
+                    "warning: {offset}; it continues from the offset here unless you delete that"
+                )
             }
             Self::RunningGroup(group) => write!(
                 f,

@@ -37,7 +37,7 @@ pub(crate) struct PromoteArgs {
     /// How long each step may wait, such as for a transaction
     #[arg(long, default_value = "90s", value_name = "DURATION", value_parser = parse_duration)]
     timeout: Duration,
-    /// Only check, and name the fence
+    /// Only check, copy the offsets of groups, and name the fence
     #[arg(long)]
     dry_run: bool,
 }
@@ -57,7 +57,12 @@ pub(super) async fn promote(client: Client, arguments: &PromoteArgs) -> Result<(
         Some(Promotion::Reversed) => arguments.reverse.is_some(),
         Some(Promotion::Failover) => false,
     };
-    let mirrors = arguments.selection.find(&client.admin(), is_wanted).await?;
+    let admin = client.admin();
+    let mut mirrors = arguments.selection.find(&admin, is_wanted).await?;
+    let is_following = |mirror: &MirrorDescription| mirror.source.promotion.is_none();
+    if arguments.selection.all && arguments.reverse.is_none() && mirrors.iter().any(is_following) {
+        mirrors.retain(is_following);
+    }
     let source = arguments.login.connect(&mirrors).await?;
     let topics = names(&mirrors);
     let promote = Promote {
@@ -79,7 +84,15 @@ pub(super) async fn promote(client: Client, arguments: &PromoteArgs) -> Result<(
         Some(_) => "is promoted, and its former source follows it",
         None => "is promoted",
     };
-    topics.iter().try_for_each(|topic| print_text(&format!("{topic} {result}")))
+    topics.iter().try_for_each(|topic| print_text(&format!("{topic} {result}")))?;
+    // A rule can start a mirror during the promotion.
+    match admin.describe_mirrors().await?.mirrors.into_iter().find(is_following) {
+        Some(new) if arguments.selection.all => {
+            Err(CliError::failed(format!("{} is a new mirror, and is not promoted", new.name))
+                .help("repeat the command"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn explain(error: PromoteError) -> CliError {
@@ -90,6 +103,9 @@ fn explain(error: PromoteError) -> CliError {
         }
         Stage::Committing => {
             "the source stays fenced, and the topics may be promoted; repeat the command"
+        }
+        Stage::Diverged => {
+            "the topics are promoted, but lack records; varve mirror status names them shortly"
         }
         Stage::Promoted => "the topics are promoted; repeat the command to finish",
     };
@@ -107,9 +123,14 @@ pub(super) async fn unfence(
     varve_mirror::unfence(&source, &Source::new(client), &mirrors)
         .await
         .map_err(CliError::failed)?;
-    mirrors
-        .iter()
-        .try_for_each(|mirror| print_text(&format!("the source of {} takes records", mirror.name)))
+    mirrors.iter().try_for_each(|mirror| {
+        let rest = if mirror.source.promotion.is_some() {
+            "; the topic here no longer follows it, so delete that"
+        } else {
+            ""
+        };
+        print_text(&format!("the source of {} takes records{rest}", mirror.name))
+    })
 }
 
 pub(super) async fn fail_over(
@@ -132,6 +153,11 @@ pub(super) async fn fail_over(
         print_note(
             "A failover does not stop writes to the source. If the source still works, use varve mirror promote.",
         );
+        if !arguments.selection.all {
+            print_note(
+                "Other mirrors of the source get no further offsets of groups until you run varve mirror forget.",
+            );
+        }
         let question = format!("Fail over {}?", plural(following.len(), "topic"));
         Confirmation::new(question, Risk::Wide).ask(connection, &admin, arguments.confirm).await?;
     }
@@ -171,7 +197,7 @@ fn print_risks(mirror: &MirrorDescription) {
     }
     if let Some(indexes) = indexes(mirror, |partition| !partition.state.is_awaited) {
         print_note(&format!(
-            "warning: {name}, partitions {indexes}: they are halted or in their first copy, so groups may skip input whose output was there"
+            "warning: {name}, partitions {indexes}: they are paused, halted or in their first copy, so groups may skip input whose output was there"
         ));
     }
     let is_doubtful = |partition: &MirrorPartition| {

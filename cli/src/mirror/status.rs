@@ -207,6 +207,24 @@ fn print_faults(mirrors: &[MirrorDescription]) -> Result<(), CliError> {
     if has_fault { Err(CliError::reported(EXIT_UNHEALTHY)) } else { Ok(()) }
 }
 
+/// Names the records that sources have after the cuts. Returns whether there are any.
+pub(super) fn print_splits(mirrors: &[MirrorDescription]) -> bool {
+    let mut has_any = false;
+    for mirror in mirrors {
+        for (index, partition) in mirror.partitions.iter().enumerate() {
+            if let Some(strays) = partition.state.cut.and_then(|cut| cut.strays()) {
+                let last = strays.end.0 - 1;
+                print_note(&format!(
+                    "warning: {}/{index}: only the source has its records at the offsets {} to {last}",
+                    mirror.name, strays.start
+                ));
+                has_any = true;
+            }
+        }
+    }
+    has_any
+}
+
 /// Prints the rules of the sources, and what delays their rounds. Returns whether offsets are too old.
 fn print_sources(sources: &[SourceDescription]) -> bool {
     let mut has_fault = false;

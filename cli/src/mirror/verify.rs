@@ -6,6 +6,7 @@ use varve_mirror::{
     Comparison, Failure, RemoteSide, Side, Source, Verdict, verify, verify_metadata,
 };
 
+use super::status::print_splits;
 use super::{Selection, SourceLogin};
 use crate::exit::{CliError, EXIT_FAILED, EXIT_UNHEALTHY};
 use crate::output::{OutputArgs, print_note};
@@ -86,6 +87,9 @@ pub(super) async fn run(client: Client, arguments: &VerifyArgs) -> Result<(), Cl
     }
     progress.finish();
     table.print(&arguments.output)?;
+    if print_splits(&mirrors) {
+        exit_code = EXIT_UNHEALTHY;
+    }
     match verify_metadata(&source, &own, &mirrors).await {
         Ok(differences) if differences.is_empty() => {
             print_note("groups, settings and ACLs are equal")

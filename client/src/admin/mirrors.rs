@@ -51,13 +51,18 @@ impl Admin {
     /// No broker responds, or the user may not describe the cluster.
     pub async fn describe_mirrors(&self) -> Result<DescribeMirrorsResponse, AdminError> {
         let brokers = self.describe_cluster().await?.brokers;
-        let mut all = self.mirrors_at(Target::Any).await?;
         let asking = brokers.iter().map(|broker| {
             tokio::time::timeout(BROKER_TIMEOUT, self.mirrors_at(Target::Broker(broker.id)))
         });
-        for reported in join_all(asking).await.into_iter().flatten().flatten() {
-            merge(&mut all, reported);
-        }
+        let mut responses: Vec<_> =
+            join_all(asking).await.into_iter().flatten().flatten().collect();
+        // Some brokers may not have applied the last change yet.
+        responses.sort_by_key(|response| response.applied_index);
+        let mut all = match responses.pop() {
+            Some(newest) => newest,
+            None => self.mirrors_at(Target::Any).await?,
+        };
+        responses.into_iter().for_each(|response| merge(&mut all, response));
         Ok(all)
     }
 
@@ -82,14 +87,11 @@ fn merge(all: &mut DescribeMirrorsResponse, reported: DescribeMirrorsResponse) {
     for mirror in reported.mirrors {
         let found = all.mirrors.binary_search_by(|known| known.name.cmp(&mirror.name));
         let Some(known) = found.ok().map(|index| &mut all.mirrors[index]) else { continue };
-        // One of the brokers has older metadata.
         if known.topic_id != mirror.topic_id || known.source.promotion != mirror.source.promotion {
             continue;
         }
         for (known, partition) in known.partitions.iter_mut().zip(mirror.partitions) {
-            if partition.progress.is_some() {
-                *known = partition;
-            }
+            known.progress = known.progress.take().or(partition.progress);
         }
     }
     for source in reported.sources.into_iter().filter(|source| source.sync.is_some()) {

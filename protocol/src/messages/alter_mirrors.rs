@@ -25,16 +25,16 @@ variants! {
         6 => Forget { topic: String },
         /// The source had these settings after its partitions had reached `ends`, which can be empty.
         7 => Settings { topic_id: TopicId, settings: BTreeMap<String, String>, ends: Vec<Offset> },
-        /// See [`MirrorState::is_awaited`](crate::mirror::MirrorState::is_awaited).
-        8 => Await { topic_id: TopicId, partition: PartitionIndex, is_awaited: bool },
+        /// Sets [`MirrorState::is_awaited`](crate::mirror::MirrorState::is_awaited).
+        8 => Await { topic_id: TopicId, partition: PartitionIndex },
         /// The source of a promoted partition has records at these offsets.
         9 => Strays { topic_id: TopicId, partition: PartitionIndex, start: Offset, end: Offset },
         /// Removes only copies from this source.
         10 => Acls { source: String, added: Vec<Acl>, removed: Vec<Acl> },
         11 => AddRule { rule: MirrorRule },
         12 => RemoveRule { pattern: String },
-        /// After a failover, the source has replaced its topic.
-        13 => Resynced { topic_id: TopicId },
+        /// The source of a promoted topic has a mirror of it.
+        13 => Reversed { topic_id: TopicId },
     }
 }
 

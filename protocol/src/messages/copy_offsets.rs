@@ -10,6 +10,8 @@ message! {
     pub struct CopyOffsetsRequest, versions 0..=0, flexible 0 {
         /// By the clock of the cluster, before the source was asked.
         read_at: TimestampMs = TimestampMs(0), 0..;
+        /// The groups have no other offsets of these topics at the source, so they lose their other copies.
+        complete_topics: Vec<TopicId> = Vec::new(), 0..;
         groups: Vec<CopiedGroup> = Vec::new(), 0..;
     }
 

@@ -14,6 +14,8 @@ message! {
         throttle_time_ms: i32 = 0, 0..;
         error_code: i16 = 0, 0..;
         error_message: Option<String> = None, 0..;
+        /// The response has the metadata of this entry of the log, or of a later one.
+        applied_index: u64 = 0, 0..;
         /// Sorted by name.
         mirrors: Vec<MirrorDescription> = Vec::new(), 0..;
         /// Sorted by name.

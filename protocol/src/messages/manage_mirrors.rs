@@ -19,7 +19,7 @@ coded! {
         Pause = 2,
         /// Also ends a halt. The partition halts again if its cause remains.
         Resume = 3,
-        /// Copies the offsets of `groups` now. With topics, it copies their settings, their ACLs, and the
+        /// On the controller: copies the offsets of `groups` now. With topics, it copies their settings, their ACLs, and the
         /// offsets of all their groups. An offset that is not exact is an error.
         Sync = 4,
         /// Makes the mirrors in `topic_ids` writable, all or none. It neither fences nor waits.
@@ -55,6 +55,7 @@ message! {
         /// For a synchronization. The source is asked for them even if it does not list them.
         groups: Vec<String> = Vec::new(), 0..;
         topic_ids: Vec<TopicId> = Vec::new(), 0..;
+        /// Only a broker finds that a topic is reversed.
         promotion: Promotion = Promotion::Planned, 0..;
     }
 

@@ -23,6 +23,7 @@ use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
 pub use self::promotion::check_mirror_reversal;
+pub(super) use self::promotion::plan_forgetting;
 use super::configs::keep_former_defaults;
 use super::security::{CreateAcls, SecurityError, delete_acls};
 use crate::change::{Change, ChangeError};
@@ -75,7 +76,9 @@ pub enum MirrorError {
         "this cluster has taken over the topic later than the other one; run the command there"
     )]
     TakenOverHere,
-    #[error("the topic is not fenced, so it may have records that the other cluster lacks")]
+    #[error(
+        "the topic is not fenced; set read.only=true on it, or run `varve mirror resync` in its cluster"
+    )]
     NotFenced,
     #[error(
         "{reader} could read the renamed topic {name}, but not this one; change the ACLs first"
@@ -150,16 +153,14 @@ fn plan_edit(
             promotion::reverse(planning, topic_id, source, &partitions)
         }
         MirrorEdit::Forget { topic } => promotion::forget(planning, &topic),
-        MirrorEdit::Resynced { topic_id } => promotion::on_resynced(planning, topic_id),
+        MirrorEdit::Reversed { topic_id } => promotion::on_reversed(planning, topic_id),
         MirrorEdit::Settings { topic_id, settings, ends } => {
             planning.reason = "the source of a mirror has this setting".to_owned();
             set_settings(planning, topic_id, &settings, &ends)
         }
-        MirrorEdit::Await { topic_id, partition, is_awaited } => {
+        MirrorEdit::Await { topic_id, partition } => {
             change_state(planning, TopicIdPartition { topic_id, partition }, |state| {
-                if state.is_following() {
-                    state.is_awaited = is_awaited;
-                }
+                state.is_awaited |= state.is_following();
             })
         }
         MirrorEdit::Strays { topic_id, partition, start, end } => {
@@ -387,6 +388,13 @@ pub(super) fn paused_mirror(topic: &TopicImage) -> Vec<MetadataRecord> {
     let pause = MirrorReport::Halt { reason: HaltReason::Paused };
     let states = topic.mirror_states().map(|(name, state)| state_record(name, state.after(&pause)));
     states.chain([source_record(topic.id, source)]).collect()
+}
+
+/// The offsets of groups have not waited for a mirror while it was deleted.
+pub(super) fn on_undeleted(planning: &mut Planning<'_>, topic_id: TopicId) {
+    if let Ok((topic, _)) = find_following(planning.image.topic_by_id(topic_id)) {
+        change_all(planning, &topic, |state| MirrorState { is_awaited: false, ..state });
+    }
 }
 
 fn find(

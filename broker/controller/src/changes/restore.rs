@@ -164,6 +164,8 @@ impl Restore {
             | MetadataRecord::Secret(_)
             | MetadataRecord::RoleMember(_)
             | MetadataRecord::Acl(_)
+            | MetadataRecord::MirrorAcl(_)
+            | MetadataRecord::MirrorRule(_)
             | MetadataRecord::Quota(_) => true,
             _ => false,
         };

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use varve_metadata::record::{MirrorSourceRecord, RestoreTopicRecord};
+use varve_metadata::record::RestoreTopicRecord;
 use varve_metadata::topic_config::{ConfigEdit, ConfigMap};
 use varve_metadata::{History, MetadataImage, TopicImage};
 use varve_protocol::acl::Acl;
@@ -19,6 +19,7 @@ use varve_protocol::vocabulary::TopicId;
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::configs::AlterConfigs;
+use super::mirrors::{on_undeleted, plan_forgetting};
 use super::security::{AlterQuotas, CreateAcls, SecurityError, delete_acls};
 use crate::change::{Change, ChangeError};
 use crate::plan::{
@@ -197,13 +198,8 @@ impl UndoOperation {
     ) -> Result<(), UndoError> {
         let name = self.topic_name.as_deref().unwrap_or(former_name);
         // Two mirrors of one partition would get each other's responses.
-        let source = planning.image.stored_topic(id).and_then(|topic| topic.source.as_ref());
-        match source.filter(|source| source.topic != name).map(|source| source.promotion) {
-            Some(None) => return Err(UndoError::RenamedMirror),
-            Some(Some(_)) => {
-                planning.apply(vec![MirrorSourceRecord { topic_id: id, source: None }.into()]);
-            }
-            None => {}
+        if let Some(topic) = planning.image.stored_topic(id).filter(|topic| *topic.name != *name) {
+            planning.apply(plan_forgetting(topic).map_err(|_| UndoError::RenamedMirror)?);
         }
         if self.replaces_topic && planning.image.topic(name).is_some() {
             if !planning
@@ -223,6 +219,7 @@ impl UndoOperation {
             checked => checked?,
         }
         planning.apply(vec![RestoreTopicRecord { id, name: name.to_owned() }.into()]);
+        on_undeleted(planning, id);
         Ok(())
     }
 }

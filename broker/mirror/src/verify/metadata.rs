@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use varve_protocol::acl::ResourceType;
 use varve_protocol::messages::describe_mirrors::MirrorDescription;
 
-use crate::acls::{AclTopics, choose_acls};
+use crate::acls::choose_acls;
 use crate::groups::{GroupFilter, compare_offsets};
 use crate::settings::choose_settings;
 use crate::source::{Failure, Source};
@@ -64,7 +63,7 @@ async fn compare_settings(
     Ok(differences)
 }
 
-/// Local ACLs are no difference. A pattern of the source counts as copied for each topic that it covers.
+/// Local ACLs are no difference.
 async fn compare_acls(
     source: &Source,
     own: &Source,
@@ -76,13 +75,7 @@ async fn compare_acls(
         return Ok(Vec::new());
     }
     let present = BTreeSet::from_iter(own.acls().await?);
-    let mut originals = source.acls().await?;
-    originals.retain(|acl| !present.contains(acl));
-    // As if each pattern covered another topic too.
-    let names = originals.iter().filter(|acl| acl.resource_type == ResourceType::Topic);
-    let others: Vec<_> = names.map(|acl| format!("{}\0", acl.name)).collect();
-    let topics = AclTopics { mirrored, others: others.iter().map(String::as_str).collect() };
-    let wanted = choose_acls(&originals, &topics);
+    let wanted = choose_acls(&source.acls().await?, &mirrored)?;
     Ok(wanted
         .difference(&present)
         .map(|acl| format!("only the source has the ACL {acl}"))

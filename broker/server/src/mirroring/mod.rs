@@ -27,7 +27,7 @@ mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -59,6 +59,8 @@ pub(crate) struct Mirrors {
     statuses: Mutex<BTreeMap<TopicIdPartition, Status>>,
     /// By source, while this broker is the controller. Held for one entry.
     syncs: Mutex<BTreeMap<String, sync::SyncStatus>>,
+    /// Rises whenever a round of offsets that a client has requested may store them.
+    requested_rounds: AtomicU64,
     /// The sources that have a thread. They share the memory.
     source_count: AtomicUsize,
 }
@@ -89,6 +91,7 @@ impl Mirrors {
             sources,
             statuses: Mutex::default(),
             syncs: Mutex::default(),
+            requested_rounds: AtomicU64::new(0),
             source_count: AtomicUsize::new(0),
         }
     }

@@ -1,6 +1,7 @@
 //! One round that copies the offsets of groups. [`Awaited`] decides when they are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,17 +16,17 @@ use varve_protocol::messages::list_mirror_ends::MirrorEnds;
 use varve_protocol::messages::{
     CopyOffsetsRequest, CopyOffsetsResponse, ListMirrorEndsRequest, ListMirrorEndsResponse,
 };
-use varve_protocol::mirror::{MirrorState, Promotion};
-use varve_protocol::vocabulary::{
-    BrokerId, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
-};
+use varve_protocol::mirror::Promotion;
+use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex, TopicId, TopicIdPartition};
 use varve_runtime::clock;
 
 use super::edits::commit_edits;
+use super::starts::apply_rules;
 use crate::broker::Broker;
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+const END_CHECK_INTERVAL_MS: i64 = 10_000;
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// In one request to a coordinator.
@@ -71,6 +72,16 @@ struct SourceEnds {
     /// The mirrors whose sources are still the same topics.
     ids: BTreeMap<String, TopicId>,
     ends: BTreeMap<TopicPartition, Offset>,
+    /// The value of `Mirrors::requested_rounds` before the source was asked.
+    requested_rounds: u64,
+}
+
+type OwnEnds = BTreeMap<TopicIdPartition, MirrorEnds>;
+
+enum Decision {
+    /// After these edits, which name the partitions that later rounds wait for.
+    Store(Vec<MirrorEdit>),
+    Wait(TopicPartition, Wait),
 }
 
 impl OffsetRound<'_> {
@@ -100,14 +111,23 @@ impl OffsetRound<'_> {
                 self.source.groups(&filter, expected, true).await?
             }
         };
-        let source_ends = self.read_source_ends(&image).await?;
         drop(image);
+        // The groups may have written to new topics. The other rounds report a failure.
+        let _ = apply_rules(self.broker, Ok(self.source), self.name).await;
+        let source_ends = self.read_source_ends(&self.broker.metadata.image()).await?;
         let mut peers = Peers { broker: self.broker, links: BTreeMap::new() };
         let own_ends = self.wait_for_mirrors(&source_ends, &mut peers).await?;
 
         let mut outcome = Outcome::default();
         let image = self.broker.metadata.image();
+        let complete_topics = match self.scope {
+            Scope::Promotion { topics, .. } => {
+                topics.iter().filter_map(|name| source_ends.ids.get(name).copied()).collect()
+            }
+            Scope::All | Scope::Groups(_) => Vec::new(),
+        };
         let limits = Limits {
+            is_complete: !complete_topics.is_empty(),
             image: &image,
             source_ends,
             own_ends,
@@ -115,69 +135,48 @@ impl OffsetRound<'_> {
         };
         let copies =
             groups.into_iter().filter_map(|group| limits.apply(group, &mut outcome)).collect();
-        self.store(read_at, copies, &mut peers, &mut outcome).await?;
+        let request = CopyOffsetsRequest { read_at, complete_topics, groups: Vec::new() };
+        self.store(&request, copies, &mut peers, &mut outcome).await?;
         Ok(outcome)
     }
 
     async fn read_source_ends(&self, image: &MetadataImage) -> Result<SourceEnds, Failure> {
-        let topics = image
-            .mirrors_of(self.name)
-            .filter(|(_, source)| source.promotion != Some(Promotion::Reversed));
-        let topics: Vec<_> = topics.collect();
+        let requested_rounds = self.broker.mirrors.requested_rounds.load(Ordering::SeqCst);
+        let topics: Vec<_> = image.mirrors_of(self.name).collect();
         let names: Vec<_> = topics.iter().map(|(topic, _)| &*topic.name).collect();
         let located = self.source.locate(&names).await?;
         let mut ids = BTreeMap::new();
         let mut wanted = Vec::new();
         for (topic, source) in topics {
             let Ok(found) = located.followed(source) else { continue };
+            let is_following = topic.mirror_states().any(|(_, state)| state.is_following());
+            if is_following && found.leaders.len() > topic.partitions.len() {
+                return Err(Failure::Request(format!(
+                    "{} lacks new partitions of its source",
+                    topic.name
+                )));
+            }
             ids.insert(source.topic.clone(), topic.id);
-            let is_needed = |state: &MirrorState| {
-                state.is_following() || source.promotion == Some(Promotion::Failover)
-            };
-            let led = topic
-                .mirror_states()
-                .zip(&found.leaders)
-                .filter(|((_, state), leader)| is_needed(state) && leader.broker >= 0);
+            let led = topic.mirror_states().zip(&found.leaders).filter(|((_, state), leader)| {
+                (state.is_following() || state.is_awaited) && leader.broker >= 0
+            });
             wanted.extend(
                 led.map(|((name, _), _)| TopicPartition::new(&*topic.name, name.partition.0)),
             );
         }
         let ends = self.source.offsets(wanted.into_iter(), OffsetSpec::Latest).await?;
-        Ok(SourceEnds { ids, ends })
+        Ok(SourceEnds { ids, ends, requested_rounds })
     }
 
-    /// A topic that has failed over never gets the later output of the source's groups.
-    fn check_failovers(
-        &self,
-        image: &MetadataImage,
-        source_ends: &SourceEnds,
-    ) -> Result<(), Failure> {
-        let topics = image.mirrors_of(self.name).filter(|(topic, source)| {
-            source.promotion == Some(Promotion::Failover)
-                && source_ends.ids.get(&*topic.name) == Some(&topic.id)
-        });
-        for (topic, _) in topics {
-            for (id, state) in topic.mirror_states().filter(|(_, state)| state.is_awaited) {
-                let name = TopicPartition::new(&*topic.name, id.partition.0);
-                if source_ends.ends.get(&name).is_none_or(|end| Some(*end) > state.cut_offset()) {
-                    return Err(Failure::Request(format!(
-                        "{name} has failed over, and may lack what groups have written; `varve mirror forget` accepts that"
-                    )));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the high watermarks, once the metadata shows for which partitions the round has waited.
+    /// Returns the positions of the mirrors, once the offsets may be stored.
     async fn wait_for_mirrors(
         &self,
         source_ends: &SourceEnds,
         peers: &mut Peers<'_>,
-    ) -> Result<BTreeMap<TopicIdPartition, MirrorEnds>, Failure> {
-        let is_urgent = matches!(self.scope, Scope::Promotion { .. });
+    ) -> Result<OwnEnds, Failure> {
         let began_at = clock::monotonic();
-        let mut own_ends = BTreeMap::new();
+        let mut checked_at = began_at;
+        let mut own_ends = OwnEnds::new();
         let mut interval = POLL_INTERVAL_MIN;
         loop {
             for ends in peers.list_ends(self.name).await {
@@ -186,53 +185,100 @@ impl OffsetRound<'_> {
                     ends,
                 );
             }
-            let image = self.broker.metadata.image();
-            self.check_failovers(&image, source_ends)?;
-            let waited_ms = clock::monotonic() - began_at;
-            let mut edits = Vec::new();
-            let mut awaited = None;
-            for topic in mirrors(&image, self.name) {
-                let is_same = source_ends.ids.get(&*topic.name) == Some(&topic.id);
-                for (id, state) in topic.mirror_states().filter(|(_, state)| state.is_following()) {
-                    let name = TopicPartition::new(&*topic.name, id.partition.0);
-                    let source_end = source_ends.ends.get(&name).copied().filter(|_| is_same);
-                    let partition = Awaited {
-                        is_awaited: state.is_awaited,
-                        source_end,
-                        own: own_ends.get(&id).copied(),
-                    };
-                    match partition.choose(waited_ms, is_urgent) {
-                        Wait::ForSource => {
-                            return Err(Failure::Request(format!(
-                                "the source does not return the end of {name}"
-                            )));
-                        }
-                        Wait::ForRecords => awaited = Some(format!("{name} has not caught up")),
-                        Wait::ForTransaction => {
-                            awaited = Some(format!("{name} has an open transaction"))
-                        }
-                        wait if (wait == Wait::Reached) == state.is_awaited => {}
-                        _ => edits.push(MirrorEdit::Await {
-                            topic_id: id.topic_id,
-                            partition: id.partition,
-                            is_awaited: !state.is_awaited,
-                        }),
-                    }
+            let now = clock::monotonic();
+            let (name, wait) = match self.decide(source_ends, &own_ends, now - began_at)? {
+                Decision::Store(edits) => {
+                    return commit_edits(self.broker, edits).await.map(|()| own_ends);
+                }
+                Decision::Wait(name, wait) => (name, wait),
+            };
+            let cause = if wait == Wait::ForTransaction {
+                "has an open transaction"
+            } else {
+                "has not caught up"
+            };
+            (self.on_wait)(Failure::Request(format!(
+                "{name} {cause}; wait for it, or pause its mirror"
+            )));
+            // After an unclean election, the mirror may never reach the former end.
+            if now - checked_at >= END_CHECK_INTERVAL_MS {
+                checked_at = now;
+                let ends =
+                    self.source.offsets([name.clone()].into_iter(), OffsetSpec::Latest).await?;
+                if ends.get(&name) < source_ends.ends.get(&name) {
+                    return Err(Failure::Request(format!(
+                        "the source no longer has the end of {name}"
+                    )));
                 }
             }
-            drop(image);
-            let Some(awaited) = awaited else {
-                return commit_edits(self.broker, edits).await.map(|()| own_ends);
-            };
-            (self.on_wait)(Failure::Request(awaited));
             tokio::time::sleep(interval).await;
             interval = POLL_INTERVAL_MAX.min(2 * interval);
         }
     }
 
+    fn decide(
+        &self,
+        source_ends: &SourceEnds,
+        own_ends: &OwnEnds,
+        waited_ms: i64,
+    ) -> Result<Decision, Failure> {
+        // A requested round can store later offsets without a partition, while a periodic one waits.
+        let requested_rounds = &self.broker.mirrors.requested_rounds;
+        let has_latest_ends = match self.scope {
+            Scope::All => requested_rounds.load(Ordering::SeqCst) == source_ends.requested_rounds,
+            Scope::Groups(_) | Scope::Promotion { .. } => {
+                requested_rounds.fetch_add(1, Ordering::SeqCst);
+                false
+            }
+        };
+        let image = self.broker.metadata.image();
+        let mut edits = Vec::new();
+        for (topic, _) in image.mirrors_of(self.name) {
+            let is_same = source_ends.ids.get(&*topic.name) == Some(&topic.id);
+            for (id, state) in
+                topic.mirror_states().filter(|(_, state)| state.is_following() || state.is_awaited)
+            {
+                let name = TopicPartition::new(&*topic.name, id.partition.0);
+                let source_end = source_ends.ends.get(&name).copied().filter(|_| is_same);
+                // It never gets the later output of the source's groups.
+                if state.cut.is_some() {
+                    if source_end.is_some_and(|end| Some(end) <= state.cut_offset()) {
+                        continue;
+                    }
+                    return Err(Failure::Request(format!(
+                        "{name} has failed over, and may lack what groups have written; `varve mirror forget` accepts that"
+                    )));
+                }
+                let partition = Awaited {
+                    is_awaited: state.is_awaited,
+                    source_end,
+                    own: own_ends.get(&id).copied(),
+                };
+                match partition.choose(waited_ms) {
+                    Wait::ForSource => {
+                        return Err(Failure::Request(format!(
+                            "the source does not return the end of {name}"
+                        )));
+                    }
+                    wait @ (Wait::ForRecords | Wait::ForTransaction) => {
+                        return Ok(Decision::Wait(name, wait));
+                    }
+                    Wait::Reached if !state.is_awaited && has_latest_ends => {
+                        edits.push(MirrorEdit::Await {
+                            topic_id: id.topic_id,
+                            partition: id.partition,
+                        });
+                    }
+                    Wait::Reached | Wait::LeftOut => {}
+                }
+            }
+        }
+        Ok(Decision::Store(edits))
+    }
+
     async fn store(
         &self,
-        read_at: TimestampMs,
+        request: &CopyOffsetsRequest,
         copies: Vec<CopiedGroup>,
         peers: &mut Peers<'_>,
         outcome: &mut Outcome,
@@ -254,7 +300,7 @@ impl OffsetRound<'_> {
         let peers = &*peers;
         let storing = by_coordinator
             .iter()
-            .map(|(coordinator, groups)| peers.store(*coordinator, read_at, groups));
+            .map(|(coordinator, groups)| peers.store(*coordinator, request, groups));
         let results = join_all(storing).await.into_iter().flatten();
         for (CopiedGroup { id, .. }, result) in by_coordinator.values().flatten().zip(results) {
             outcome.conflicts.extend(result.has_conflict.then(|| id.clone()));
@@ -285,16 +331,20 @@ fn mirrors<'a>(image: &'a MetadataImage, name: &'a str) -> impl Iterator<Item = 
 
 /// No copied offset is beyond the records that its partition has of the source.
 struct Limits<'a> {
+    /// Whether the coordinators remove the copies that a group lacks.
+    is_complete: bool,
     image: &'a MetadataImage,
     source_ends: SourceEnds,
-    own_ends: BTreeMap<TopicIdPartition, MirrorEnds>,
+    own_ends: OwnEnds,
     metadata_bytes_max: usize,
 }
 
 impl Limits<'_> {
     fn apply(&self, group: GroupOffsets, outcome: &mut Outcome) -> Option<CopiedGroup> {
         let GroupOffsets { id, is_share, offsets, .. } = group;
-        outcome.found.insert(id.clone());
+        if !offsets.as_ref().is_ok_and(BTreeMap::is_empty) {
+            outcome.found.insert(id.clone());
+        }
         let offsets = offsets.and_then(|offsets| {
             match offsets
                 .values()
@@ -334,8 +384,16 @@ impl Limits<'_> {
                 metadata: committed.metadata,
             });
         }
+        if let Some(inexact) = inexact.take_if(|_| self.is_complete) {
+            outcome.failures.push(Failure::Request(inexact));
+            return None;
+        }
         outcome.inexact.extend(inexact);
-        (!copies.is_empty()).then_some(CopiedGroup { id, is_share, offsets: copies })
+        (self.is_complete || !copies.is_empty()).then_some(CopiedGroup {
+            id,
+            is_share,
+            offsets: copies,
+        })
     }
 
     /// Also returns whether the partition has all that it can get.
@@ -390,12 +448,12 @@ impl Peers<'_> {
     async fn store(
         &self,
         coordinator: Option<BrokerId>,
-        read_at: TimestampMs,
+        request: &CopyOffsetsRequest,
         groups: &[CopiedGroup],
     ) -> Vec<CopyResult> {
         let mut results = Vec::with_capacity(groups.len());
         for part in groups.chunks(GROUPS_MAX) {
-            let request = CopyOffsetsRequest { read_at, groups: part.to_vec() };
+            let request = CopyOffsetsRequest { groups: part.to_vec(), ..request.clone() };
             let response = match coordinator.and_then(|id| self.links.get(&id)) {
                 Some(link) => link.request(&request, STORE_TIMEOUT).await.ok(),
                 None => tokio::time::timeout(STORE_TIMEOUT, store_copies(self.broker, &request))
@@ -443,10 +501,9 @@ pub(crate) async fn store_copies(
     broker: &Broker,
     request: &CopyOffsetsRequest,
 ) -> CopyOffsetsResponse {
-    let store =
-        async |group| match broker.with_lease(broker.groups.copy(request.read_at, group)).await {
-            Ok(has_conflict) => CopyResult { error: ErrorCode::None, has_conflict },
-            Err(error) => CopyResult { error, has_conflict: false },
-        };
+    let store = async |group| match broker.with_lease(broker.groups.copy(request, group)).await {
+        Ok(has_conflict) => CopyResult { error: ErrorCode::None, has_conflict },
+        Err(error) => CopyResult { error, has_conflict: false },
+    };
     CopyOffsetsResponse { groups: join_all(request.groups.iter().map(store)).await }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use varve_client::{OffsetSpec, TopicPartition};
+use varve_metadata::TopicImage;
 use varve_metadata::topic_config::{ConfigEdit, ConfigMap, alter_topic_configs};
-use varve_metadata::{MetadataImage, TopicImage};
-use varve_mirror::{AclTopics, Failure, Source, choose_acls, choose_settings, is_compacted};
-use varve_protocol::acl::Acl;
+use varve_mirror::{Failure, Source, choose_acls, choose_settings, is_compacted};
+use varve_protocol::acl::Permission;
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
 use varve_protocol::mirror::CLEANUP_SETTINGS;
 use varve_protocol::vocabulary::Offset;
@@ -17,19 +17,29 @@ use crate::broker::Broker;
 /// The ACLs that one round adds, and those that it removes.
 const ACL_CHANGES_MAX: usize = 10_000;
 
-/// With `confirms`, it also lets compaction pass the records that the source has now.
-///
+/// What a round does about settings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SettingsRound<'a> {
+    All,
+    /// Also lets compaction pass the records that the source has now.
+    Confirming,
+    Only(&'a BTreeSet<&'a str>),
+}
+
 /// # Errors
-/// The first failure. The other topics have their settings.
+/// One of the failures. The other topics have their settings.
 pub(super) async fn copy_settings(
     broker: &Broker,
     source: &Source,
     name: &str,
-    confirms: bool,
+    round: SettingsRound<'_>,
 ) -> Result<(), Failure> {
+    let confirms = round == SettingsRound::Confirming;
     let image = broker.metadata.image();
-    let is_following =
-        |topic: &TopicImage| topic.mirror_states().any(|(_, state)| state.is_following());
+    let is_following = |topic: &TopicImage| {
+        !matches!(round, SettingsRound::Only(names) if !names.contains(&*topic.name))
+            && topic.mirror_states().any(|(_, state)| state.is_following())
+    };
     let mirrors: Vec<_> = image.mirrors_of(name).filter(|(topic, _)| is_following(topic)).collect();
     let names: Vec<_> = mirrors.iter().map(|(topic, _)| &*topic.name).collect();
     if names.is_empty() {
@@ -102,50 +112,30 @@ pub(super) async fn copy_acls(
     name: &str,
 ) -> Result<(), Failure> {
     let image = broker.metadata.image();
-    let mut copying = image
+    let copying = image
         .mirrors_of(name)
         .filter(|(topic, mirror)| topic.is_mirror() && mirror.options.copies_acls);
-    let Some((_, first)) = copying.next() else { return Ok(()) };
+    let copying: Vec<_> = copying.map(|(_, mirror)| mirror).collect();
+    let Some(first) = copying.first() else { return Ok(()) };
     let source = source?;
     let originals = source.acls().await?;
     if source.locate(&[]).await?.cluster_id != first.cluster_id {
         return Err(Failure::OtherCluster);
     }
-    let image = broker.metadata.image();
-    let wanted = wanted_acls(&image, name, originals, &[]);
+    let wanted = choose_acls(&originals, &copying.iter().map(|mirror| &*mirror.topic).collect())?;
     let security = image.security();
-    let added = wanted.iter().filter(|acl| !security.acls.contains(acl));
+    let mut added: Vec<_> =
+        wanted.iter().filter(|acl| !security.acls.contains(acl)).cloned().collect();
     let removed =
         security.copied_acls.iter().filter(|(acl, known)| *known == name && !wanted.contains(acl));
-    let added: Vec<_> = added.take(ACL_CHANGES_MAX).cloned().collect();
-    let removed: Vec<_> = removed.take(ACL_CHANGES_MAX).map(|(acl, _)| acl.clone()).collect();
+    let mut removed: Vec<_> = removed.map(|(acl, _)| acl.clone()).collect();
+    // If they need several rounds, no user gains a right in between.
+    added.sort_by_key(|acl| acl.permission != Permission::Deny);
+    removed.sort_by_key(|acl| acl.permission == Permission::Deny);
+    added.truncate(ACL_CHANGES_MAX);
+    removed.truncate(ACL_CHANGES_MAX);
     if added.is_empty() && removed.is_empty() {
         return Ok(());
     }
     commit_edits(broker, vec![MirrorEdit::Acls { source: name.to_owned(), added, removed }]).await
-}
-
-/// The copies that the mirrors of a source need, and those that `new_topics` would.
-pub(super) fn wanted_acls(
-    image: &MetadataImage,
-    name: &str,
-    mut originals: Vec<Acl>,
-    new_topics: &[&str],
-) -> BTreeSet<Acl> {
-    let security = image.security();
-    originals.retain(|acl| !security.acls.contains(acl) || security.copied_acls.contains_key(acl));
-    let mut topics =
-        AclTopics { mirrored: new_topics.iter().copied().collect(), ..AclTopics::default() };
-    for topic in image.topics().filter(|topic| !topic.is_internal) {
-        match topic
-            .source
-            .as_ref()
-            .filter(|source| source.name == name && source.options.copies_acls)
-        {
-            Some(_) if !topic.is_mirror() => false,
-            Some(_) => topics.mirrored.insert(&topic.name),
-            None => topics.others.insert(&topic.name),
-        };
-    }
-    choose_acls(&originals, &topics)
 }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use varve_controller::{MirrorError, check_mirror_reversal, check_mirror_start};
 use varve_metadata::{MetadataImage, check_topic_name, is_internal_topic};
 use varve_mirror::{
-    Failure, GroupFilter, Inspection, Source, compile_pattern, inspect, is_compacted,
+    Failure, GroupFilter, Inspection, Source, choose_acls, compile_pattern, inspect, is_compacted,
 };
 use varve_protocol::acl::{ANY_USER, USER_PREFIX};
 use varve_protocol::codec::Text;
@@ -19,7 +19,7 @@ use varve_protocol::mirror::{MirrorOptions, MirrorRule, MirrorSource, Promotion}
 use varve_protocol::vocabulary::TopicId;
 
 use super::edits::commit_edits;
-use super::settings::{remove_rejected, wanted_acls};
+use super::settings::remove_rejected;
 use crate::broker::Broker;
 
 /// A check connects to all brokers of a source at once.
@@ -176,17 +176,21 @@ impl<'a> Start<'a> {
     ) -> Result<MirrorEdit, MirrorError> {
         let topic_id = promoted.source.topic_id;
         check_mirror_reversal(image, &self.source, topic_id)?;
+        // The promotion of a mirror that still follows sets the fence.
+        match promoted.source.promotion {
+            Some(Promotion::Planned)
+                if image.topic_by_id(topic_id).is_some_and(|topic| topic.is_read_only()) => {}
+            None if self.request.validate_only => {}
+            None => return Err(MirrorError::NotTakenOver),
+            Some(_) => return Err(MirrorError::NotFenced),
+        }
         let start = |(partition, start): (&MirrorPartition, &MirrorStart)| {
             Some(MirrorStart { offset: partition.state.cut_offset()?, ..*start })
         };
         let starts: Option<Vec<_>> =
             promoted.partitions.iter().zip(&self.inspection.partitions).map(start).collect();
         let partitions =
-            match starts.filter(|_| promoted.source.promotion == Some(Promotion::Reversed)) {
-                Some(starts) => starts,
-                None if self.request.validate_only => Vec::new(),
-                None => return Err(MirrorError::NotTakenOver),
-            };
+            starts.or(self.request.validate_only.then(Vec::new)).ok_or(MirrorError::NoCut)?;
         Ok(MirrorEdit::Reverse { topic_id, source: self.source, partitions })
     }
 }
@@ -255,19 +259,19 @@ async fn check_acls(
     source: &Source,
     request: &ManageMirrorsRequest,
 ) -> Vec<MirrorFinding> {
-    let originals = match source.acls().await {
-        Ok(originals) => originals,
+    let names = request.topics.iter().map(String::as_str).collect();
+    let chosen =
+        source.acls().await.and_then(|originals| Ok((choose_acls(&originals, &names)?, originals)));
+    let (wanted, originals) = match chosen {
+        Ok(both) => both,
         Err(failure) => {
             return vec![finding("", true, &format_args!("failed to read the ACLs: {failure}"))];
         }
     };
     let image = broker.metadata.image();
-    let names: Vec<_> = request.topics.iter().map(String::as_str).collect();
-    let known = BTreeSet::from_iter(originals.iter().cloned());
-    let wanted = wanted_acls(&image, &request.source, originals, &names);
     let mut findings = Vec::new();
-    if !wanted.is_subset(&known) {
-        let text = "some ACLs of the source would cover other topics here; each mirror gets its own ACL instead";
+    if !wanted.is_subset(&BTreeSet::from_iter(originals)) {
+        let text = "each mirror gets its own ACLs in place of the source's patterns; create patterns for future topics yourself";
         findings.push(finding("", false, &text));
     }
     let users = wanted
@@ -354,7 +358,16 @@ pub(super) async fn apply_rules(
     }
     let source = source?;
     let matching = matching_topics(source, &rules).await?;
-    let mut result = Ok(());
+    let is_taken = |topic: &&String| {
+        let image = broker.metadata.load();
+        image
+            .topic(topic)
+            .is_some_and(|local| local.source.as_ref().is_none_or(|source| source.name != name))
+    };
+    let mut result = match matching.keys().find(is_taken) {
+        Some(topic) => Err(Failure::Request(format!("{topic}: {}", MirrorError::NameInUse))),
+        None => Ok(()),
+    };
     for rule in &rules {
         let image = broker.metadata.image();
         let missing = matching

@@ -16,7 +16,7 @@ use varve_runtime::clock;
 use super::follow::Following;
 use super::note_result;
 use super::offsets::{OffsetRound, Scope};
-use super::settings::{copy_acls, copy_settings};
+use super::settings::{SettingsRound, copy_acls, copy_settings};
 use super::starts::{apply_rules, finding};
 use super::strays::Watch;
 use crate::broker::Broker;
@@ -132,8 +132,11 @@ impl<'a> Rounds<'a> {
             let connected = self.following.source().await.map(|(source, _)| source);
             let source = connected.as_ref().map_err(Failure::clone);
             let is_needed = self.has_following_mirror();
-            let confirms = number.is_multiple_of(ROUNDS_PER_CONFIRMATION);
-            let settings = async { copy_settings(broker, source.clone()?, name, confirms).await };
+            let round = match number % ROUNDS_PER_CONFIRMATION {
+                0 => SettingsRound::Confirming,
+                _ => SettingsRound::All,
+            };
+            let settings = async { copy_settings(broker, source.clone()?, name, round).await };
             self.note(COPY_SETTINGS, &if is_needed { settings.await } else { Ok(()) });
             self.note(COPY_ACLS, &copy_acls(broker, source.clone(), name).await);
             self.note("mirror new topics", &apply_rules(broker, source.clone(), name).await);
@@ -169,7 +172,7 @@ impl Drop for Rounds<'_> {
     }
 }
 
-/// [`MirrorAction::Sync`](varve_protocol::messages::manage_mirrors::MirrorAction::Sync), on any broker.
+/// [`MirrorAction::Sync`](varve_protocol::messages::manage_mirrors::MirrorAction::Sync), on the controller.
 /// `on_wait` gets what the round waits for.
 pub(crate) async fn sync_now(
     broker: &Broker,
@@ -203,14 +206,9 @@ pub(crate) async fn sync_now(
             }
         };
         if !request.topics.is_empty() {
-            let settings = copy_settings(broker, &source, name, false).await;
-            // The settings of other topics must not stop a promotion.
-            errors.extend(
-                settings
-                    .err()
-                    .filter(|failure| !matches!(failure, Failure::Rejected(_)))
-                    .map(|failure| failed(COPY_SETTINGS, failure)),
-            );
+            let topics = request.topics.iter().map(String::as_str).collect();
+            let settings = copy_settings(broker, &source, name, SettingsRound::Only(&topics)).await;
+            errors.extend(settings.err().map(|failure| failed(COPY_SETTINGS, failure)));
             errors.extend(
                 copy_acls(broker, Ok(&source), name)
                     .await

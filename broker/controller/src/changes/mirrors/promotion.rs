@@ -47,15 +47,9 @@ pub(super) fn promote(
         }
     }
     let mut by_source: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (topic, source) in &found {
-        match source.promotion {
-            None => {
-                begin_cuts(planning, topic);
-                by_source.entry(&source.name).or_default().insert(&source.topic);
-            }
-            Some(Promotion::Planned) if promotion == Promotion::Reversed => {}
-            Some(_) => continue,
-        }
+    for (topic, source) in found.iter().filter(|(topic, _)| topic.is_mirror()) {
+        begin_cuts(planning, topic, promotion);
+        by_source.entry(&source.name).or_default().insert(&source.topic);
         let promoted = MirrorSource { promotion: Some(promotion), ..MirrorSource::clone(source) };
         planning.apply(vec![source_record(topic.id, promoted)]);
     }
@@ -73,12 +67,13 @@ pub(super) fn promote(
     Ok(())
 }
 
-fn begin_cuts(planning: &mut Planning<'_>, topic: &TopicImage) {
+fn begin_cuts(planning: &mut Planning<'_>, topic: &TopicImage, promotion: Promotion) {
     for (name, state) in topic.mirror_states() {
         planning.apply(plan_next_epoch(planning.image, name));
         let epoch = planning.image.partition(&name).expect("the topic has it").leader_epoch;
         let cut = Some(MirrorCut { epoch, ..MirrorCut::default() });
-        planning.apply(vec![state_record(name, MirrorState { cut, ..state })]);
+        let is_awaited = state.is_awaited && promotion == Promotion::Failover;
+        planning.apply(vec![state_record(name, MirrorState { cut, is_awaited, ..state })]);
     }
 }
 
@@ -86,10 +81,7 @@ fn begin_cuts(planning: &mut Planning<'_>, topic: &TopicImage) {
 fn keep_acls(planning: &mut Planning<'_>, source: &str, promoted: &BTreeSet<&str>) {
     let is_last = !copies_acls(planning.image, source);
     let is_kept = |acl: &Acl| {
-        // A pattern that covers any name covers the first one, or the first one from its own on.
-        let candidates = promoted.first().into_iter().chain(promoted.range(&*acl.name..).take(1));
-        let covers_any = candidates.into_iter().any(|name| acl.covers(name));
-        is_last || (acl.resource_type == ResourceType::Topic && covers_any)
+        is_last || (acl.resource_type == ResourceType::Topic && promoted.contains(&*acl.name))
     };
     let copies = planning.image.security().copied_acls.iter();
     let kept = copies.filter(|(acl, known)| *known == source && is_kept(acl));
@@ -97,8 +89,8 @@ fn keep_acls(planning: &mut Planning<'_>, source: &str, promoted: &BTreeSet<&str
     planning.apply(records.collect());
 }
 
-pub(super) fn forget(planning: &mut Planning<'_>, name: &str) -> Result<(), MirrorError> {
-    let (topic, source) = find(planning.image.topic(name))?;
+/// Makes a promoted topic an ordinary one. Nothing else removes a source.
+pub(crate) fn plan_forgetting(topic: &TopicImage) -> Result<Vec<MetadataRecord>, MirrorError> {
     if topic.is_mirror() {
         return Err(MirrorError::NotPromoted);
     }
@@ -106,18 +98,24 @@ pub(super) fn forget(planning: &mut Planning<'_>, name: &str) -> Result<(), Mirr
     if topic.mirror_states().any(|(_, state)| state.cut_offset().is_none()) {
         return Err(MirrorError::NoCut);
     }
-    planning.apply(vec![MirrorSourceRecord { topic_id: topic.id, source: None }.into()]);
+    let record = MirrorSourceRecord { topic_id: topic.id, source: None };
+    Ok(Vec::from_iter(topic.source.is_some().then(|| record.into())))
+}
+
+pub(super) fn forget(planning: &mut Planning<'_>, name: &str) -> Result<(), MirrorError> {
+    let (topic, source) = find(planning.image.topic(name))?;
+    planning.apply(plan_forgetting(&topic)?);
     record(planning, MirrorChange::Forget, &source.name, vec![source.topic.clone()]);
     Ok(())
 }
 
-/// The records after the cut are in another topic now.
-pub(super) fn on_resynced(
+/// The source has the records after the cut in another topic now, if it had any.
+pub(super) fn on_reversed(
     planning: &mut Planning<'_>,
     topic_id: TopicId,
 ) -> Result<(), MirrorError> {
     let (topic, source) = find(planning.image.topic_by_id(topic_id))?;
-    if source.promotion == Some(Promotion::Failover) {
+    if matches!(source.promotion, Some(Promotion::Planned | Promotion::Failover)) {
         let promotion = Some(Promotion::Reversed);
         let reversed = MirrorSource { promotion, ..MirrorSource::clone(&source) };
         planning.apply(vec![source_record(topic_id, reversed)]);
@@ -167,7 +165,7 @@ pub(super) fn reverse(
         return Ok(());
     }
     let topic = planning.image.topic_by_id(topic_id).cloned().expect("it is checked");
-    if topic.configs.get(READ_ONLY).is_none_or(|value| value != "true") {
+    if !topic.is_read_only() {
         return Err(MirrorError::NotFenced);
     }
     if topic.partitions.len() > partitions.len() {
@@ -217,14 +215,15 @@ pub(super) fn resync(
     request.configs.extend(local.map(|(key, value)| (key.clone(), Some(value.clone()))));
     request.replication_factor = i16::try_from(old.replication_factor()).ok();
 
+    let forgetting = plan_forgetting(&old)?;
     let image_before = planning.image.clone();
     let count_before = planning.records.len();
     record(planning, MirrorChange::Resync, &source.name, vec![source.topic.clone()]);
     // A transaction knows only the names of its topics. It finds a renamed one as an undone deletion.
     let deletion = Action::DeleteTopic { id: old.id, name: source.topic.clone() };
     let operation = planning.record_as(deletion, OperationState::Undone, false);
+    planning.apply(forgetting);
     planning.apply(vec![
-        MirrorSourceRecord { topic_id: old.id, source: None }.into(),
         read_only(old.id, Some("true")),
         HideTopicRecord { id: old.id, operation }.into(),
         RestoreTopicRecord { id: old.id, name }.into(),

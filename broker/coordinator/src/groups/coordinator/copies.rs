@@ -3,21 +3,21 @@
 //! A copy never replaces what a client has committed here. So a group can move before or after the
 //! promotion of its topics, and its members need not stop for a copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::copy_offsets::CopiedGroup;
-use varve_protocol::vocabulary::{Now, TimestampMs, TopicIdPartition};
+use varve_protocol::messages::copy_offsets::{CopiedGroup, CopyOffsetsRequest};
+use varve_protocol::vocabulary::{Now, TopicIdPartition};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::super::commit::{Commit, CommitOffset};
 use super::super::effect::Response;
 use super::super::group::Group;
 use super::super::names::GroupType;
-use super::super::offsets::{Committed, mirror_epoch};
+use super::super::offsets::{Committed, Positions, mirror_epoch};
 use super::super::settings::TEXT_BYTES_MAX;
-use super::positions::commit_append;
+use super::positions::{also_remove, commit_append};
 use super::{Coordinator, step};
 use crate::state_machine::Token;
 
@@ -25,19 +25,26 @@ use crate::state_machine::Token;
 /// mirror is forgotten.
 const REFRESH_MS: i64 = 3_600_000;
 
+/// What one append does to the copies of a group.
+struct Change {
+    offsets: Vec<CommitOffset>,
+    stale: Positions,
+}
+
 impl Coordinator {
-    /// Stores offsets that were read at `read_at`, and responds with [`Response::Commit`]. Returns whether
+    /// Stores the offsets of one group of a request, and responds with [`Response::Commit`] or
+    /// [`Response::Delete`]. Returns whether
     /// the group has an offset of its own that is below its copy.
     pub fn on_copied_offsets(
         &mut self,
         now: Now,
-        read_at: TimestampMs,
+        request: &CopyOffsetsRequest,
         copied: &CopiedGroup,
         token: Token,
     ) -> bool {
         let stored = self.check_copy(copied).and_then(|()| match copied.is_share {
             true => Ok(self.copy_starts(now, copied, token)),
-            false => self.copy_offsets(now, read_at, copied, token),
+            false => self.copy_offsets(now, request, copied, token),
         });
         stored.inspect_err(|error| self.out.respond(token, Response::Commit(*error))) == Ok(true)
     }
@@ -48,7 +55,11 @@ impl Coordinator {
             return Err(ErrorCode::InvalidGroupId);
         }
         let is_share = |group: &Group| group.group_type() == GroupType::Share;
-        match self.groups.get(&*copied.id).is_none_or(|group| is_share(group) == copied.is_share) {
+        match self
+            .groups
+            .get(&*copied.id)
+            .is_none_or(|group| is_share(group) == copied.is_share || copied.offsets.is_empty())
+        {
             true => Ok(()),
             false => Err(ErrorCode::GroupIdNotFound),
         }
@@ -57,10 +68,11 @@ impl Coordinator {
     fn copy_offsets(
         &mut self,
         now: Now,
-        read_at: TimestampMs,
+        request: &CopyOffsetsRequest,
         copied: &CopiedGroup,
         token: Token,
     ) -> Result<bool, ErrorCode> {
+        let read_at = request.read_at;
         let group = self.groups.get(&*copied.id);
         let under_way: BTreeMap<_, _> = (self.offsets_under_way(&copied.id))
             .map(|(_, partition, committed)| ((committed.topic_id, *partition), committed))
@@ -115,19 +127,48 @@ impl Coordinator {
                 });
             }
         }
-        self.append_copies(Now { wall: read_at, ..now }, &copied.id, offsets, token)?;
+        // An append that is under way could replace one of them.
+        let stale = group
+            .filter(|_| under_way.is_empty())
+            .map(|group| self.stale_copies(group, request, copied));
+        let change = Change { offsets, stale: stale.unwrap_or_default() };
+        self.append_copies(Now { wall: read_at, ..now }, &copied.id, change, token)?;
         Ok(has_conflict)
+    }
+
+    /// The copies whose originals the source has deleted.
+    fn stale_copies(
+        &self,
+        group: &Group,
+        request: &CopyOffsetsRequest,
+        copied: &CopiedGroup,
+    ) -> Positions {
+        if request.complete_topics.is_empty() {
+            return Vec::new();
+        }
+        let present: BTreeSet<_> =
+            copied.offsets.iter().map(|copy| (copy.topic_id, copy.partition.0)).collect();
+        let stale = group.offsets.iter().filter(|(key, partition, committed)| {
+            let topic = committed.live_topic(key, &self.context.image);
+            let epoch = topic.and_then(|topic| mirror_epoch(topic, *partition));
+            epoch.is_some_and(|epoch| committed.mirror_epoch != Some(epoch))
+                && !present.contains(&(committed.topic_id, *partition))
+                && committed.committed_at < request.read_at
+                && !group.pending_offsets.contains(key, *partition)
+                && request.complete_topics.contains(&committed.topic_id)
+        });
+        stale.map(|(key, partition, _)| (key.to_owned(), partition)).collect()
     }
 
     fn append_copies(
         &mut self,
         now: Now,
         group_id: &str,
-        offsets: Vec<CommitOffset>,
+        Change { offsets, stale }: Change,
         token: Token,
     ) -> Result<(), ErrorCode> {
         if offsets.is_empty() {
-            self.out.respond(token, Response::Commit(ErrorCode::None));
+            self.forget_offsets(now, &group_id.into(), stale, Some(token));
             return Ok(());
         }
         let mut commit = Commit {
@@ -144,7 +185,8 @@ impl Coordinator {
         commit.validate_size()?;
         self.choose_keys(&mut commit)?;
         let reserved = self.reserve_for_commit(&commit, false)?;
-        let (pending, records) = commit_append(commit, None, reserved, now, token);
+        let (mut pending, mut records) = commit_append(commit, None, reserved, now, token);
+        also_remove(&mut pending, &mut records, stale);
         step(&self.context, &mut self.out, now).append(pending, records);
         Ok(())
     }

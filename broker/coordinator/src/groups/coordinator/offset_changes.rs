@@ -19,9 +19,7 @@ use super::super::effect::Response;
 use super::super::group::Group;
 use super::super::names::GroupType;
 use super::super::offsets::{Positions, mirror_epoch};
-use super::super::pending::Pending;
-use super::positions::commit_append;
-use super::removal::tombstone;
+use super::positions::{also_remove, commit_append};
 use super::topic_keys::own_key;
 use super::{Coordinator, step};
 use crate::state_machine::Token;
@@ -179,11 +177,7 @@ impl Coordinator {
         commit.validate_size()?;
         let reserved = self.reserve_for_commit(&commit, false)?;
         let (mut pending, mut records) = commit_append(commit, None, reserved, now, token);
-        let Pending::Commit { group, removed, .. } = &mut pending else {
-            unreachable!("it belongs to a commit")
-        };
-        records.extend(absent.iter().map(|(key, partition)| tombstone(group, key, *partition)));
-        *removed = absent;
+        also_remove(&mut pending, &mut records, absent);
         step(&self.context, &mut self.out, now).append(pending, records);
         Ok(())
     }

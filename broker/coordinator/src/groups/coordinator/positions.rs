@@ -287,3 +287,16 @@ pub(super) fn commit_append(
         records,
     )
 }
+
+/// Lets the append of [`commit_append`] also delete offsets of its group.
+pub(super) fn also_remove(
+    pending: &mut Pending,
+    records: &mut Vec<CoordinatorRecord>,
+    offsets: Positions,
+) {
+    let Pending::Commit { group, removed, .. } = pending else {
+        unreachable!("it belongs to a commit")
+    };
+    records.extend(offsets.iter().map(|(key, partition)| tombstone(group, key, *partition)));
+    *removed = offsets;
+}

@@ -12,10 +12,10 @@ use varve_coordinator::{StateMachine, TransactionMarker};
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::OffsetChanges;
-use varve_protocol::messages::copy_offsets::CopiedGroup;
+use varve_protocol::messages::copy_offsets::{CopiedGroup, CopyOffsetsRequest};
 use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate};
 use varve_protocol::vocabulary::{
-    BrokerId, LeaderEpoch, Now, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
+    BrokerId, LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition,
 };
 use varve_runtime::metrics::Metrics;
 use varve_storage::TransactionCheck;
@@ -367,13 +367,13 @@ impl GroupCoordinator {
     /// Those of a commit, and GROUP_ID_NOT_FOUND if the group has another type here.
     pub(crate) async fn copy(
         &self,
-        read_at: TimestampMs,
+        request: &CopyOffsetsRequest,
         copied: &CopiedGroup,
     ) -> Result<bool, ErrorCode> {
         let mut has_conflict = false;
         let asked = self.runtime.ask(&copied.id, |core, now, token| {
             core.on_metadata(&self.runtime.metadata().committed());
-            has_conflict = core.on_copied_offsets(now, read_at, copied, token);
+            has_conflict = core.on_copied_offsets(now, request, copied, token);
         });
         into_result(error_of(asked.await?)).map(|()| has_conflict)
     }

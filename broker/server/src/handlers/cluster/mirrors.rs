@@ -17,6 +17,7 @@ use varve_protocol::messages::{
     AlterMirrorsRequest, DescribeMirrorsRequest, DescribeMirrorsResponse, ManageMirrorsRequest,
     ManageMirrorsResponse,
 };
+use varve_protocol::mirror::Promotion;
 use varve_protocol::release::ClusterVersion;
 
 use crate::broker::Broker;
@@ -52,6 +53,7 @@ impl Handler for DescribeMirrorsRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let shows = |resource: Resource<'_>| context.gate.shows(Operation::Describe, resource);
+        let applied_index = broker.metadata.applied_index();
         let image = broker.metadata.image();
         let shown = image
             .topics()
@@ -74,7 +76,7 @@ impl Handler for DescribeMirrorsRequest {
             }
         };
         let sources = image.mirror_sources().into_iter().map(describe_source).collect();
-        DescribeMirrorsResponse { mirrors, sources, ..Default::default() }
+        DescribeMirrorsResponse { applied_index, mirrors, sources, ..Default::default() }
     }
 }
 
@@ -89,6 +91,7 @@ async fn manage(
         planned.map_err(|failure| invalid(&format_args!("failed to use the source: {failure}")))?;
     if !request.validate_only && !edits.is_empty() {
         let (names, edits): (Vec<_>, _) = edits.into_iter().unzip();
+        let before = broker.metadata.image();
         let sent = send_edits(
             broker,
             AlterMirrorsRequest { actor: context.actor(), edits },
@@ -100,6 +103,15 @@ async fn manage(
         })?;
         for (name, rejection) in names.iter().zip(rejections) {
             findings.extend(rejection.map(|text| finding(name, true, &text)));
+            let image = broker.metadata.load();
+            let former = before.topic_id(name).and_then(|id| image.topic_by_id(id));
+            if let Some(renamed) = former.filter(|topic| *topic.name != **name) {
+                findings.push(finding(
+                    name,
+                    false,
+                    &format_args!("its former records are in {}", renamed.name),
+                ));
+            }
         }
     }
     Ok(ManageMirrorsResponse { findings, topics, ..Default::default() })
@@ -127,6 +139,12 @@ fn check(broker: &Broker, request: &ManageMirrorsRequest) -> Result<(), Denial> 
                 "{topic} is an internal topic, and cannot be mirrored"
             )));
         }
+    }
+    if request.promotion == Promotion::Reversed {
+        return Err(invalid(&"a promotion is planned, or a failover"));
+    }
+    if request.action == MirrorAction::Sync && !broker.metadata.is_controller() {
+        return Err(ErrorCode::NotController.into());
     }
     // An older controller would close the connection.
     if broker.metadata.load().cluster_version() < ClusterVersion::MIRRORS {

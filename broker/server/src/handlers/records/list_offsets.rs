@@ -78,7 +78,7 @@ impl Handler for ListOffsetsRequest {
                     _ => match isolation {
                         Ok(isolation) => {
                             let isolation =
-                                Some(isolation).filter(|_| self.replica_id != DEBUGGING_REPLICA);
+                                (self.replica_id != DEBUGGING_REPLICA).then_some(isolation);
                             find(broker, context, &topic.name, partition, isolation, deadline).await
                         }
                         Err(code) => Err(code),
