@@ -244,7 +244,9 @@ impl Accumulator {
         if is_fatal {
             released_bytes += self.fail_all(error);
         }
-        SendFollowUp { released_bytes, must_refresh: is_invalid_metadata_error(code) }
+        // A topic that was renamed is read-only, and another topic can have its former name.
+        let must_refresh = is_invalid_metadata_error(code) || code == ErrorCode::PolicyViolation;
+        SendFollowUp { released_bytes, must_refresh }
     }
 
     /// Sends a batch again later. If it fails instead, returns the buffer memory to release.

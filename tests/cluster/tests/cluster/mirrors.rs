@@ -3,6 +3,8 @@
 mod copies;
 mod promotion;
 
+use std::io;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,8 +13,8 @@ use varve_client::describe_mirrors::MirrorPartition;
 use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction};
 use varve_client::mirror::{HaltReason, MirrorOptions};
 use varve_client::{
-    Admin, BackupSource, Client, CommitPolicy, ConfigChange, ConfigResource, ErrorCode,
-    NewPartitions, NewTopic, OffsetSpec, Producer, ProducerRecord, TopicPartition, Undo,
+    Admin, BackupSource, Client, CommitPolicy, ConfigChange, ConfigResource, Dial, Dialing,
+    ErrorCode, NewPartitions, NewTopic, OffsetSpec, Producer, ProducerRecord, TopicPartition, Undo,
 };
 use varve_mirror::{Comparison, RemoteSide, Side, Source, Verdict, verify};
 use varve_protocol::messages::OffsetForLeaderEpochRequest;
@@ -22,6 +24,7 @@ use varve_protocol::messages::offset_for_leader_epoch::{
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::Offset;
 use varve_test::TestCluster;
+use varve_test::simulation::{Dialer, KAFKA_PORT, host};
 
 use crate::{seeds, send};
 
@@ -44,6 +47,17 @@ struct Sites {
     admin: Admin,
 }
 
+/// Connects the source to the target, which starts later.
+#[derive(Clone, Debug, Default)]
+struct WayBack(Arc<OnceLock<Dialer>>);
+
+impl Dial for WayBack {
+    fn dial(&self, host: &str, port: u16) -> Dialing {
+        let dialing = self.0.get().map(|dialer| dialer.dial(host, port));
+        Box::pin(async move { dialing.ok_or(io::ErrorKind::NotFound)?.await })
+    }
+}
+
 fn with_sites(settings: &[(&str, &str)], test: impl AsyncFn(Sites)) {
     with_distant_sites(Duration::ZERO, settings, test);
 }
@@ -52,9 +66,13 @@ fn with_distant_sites(round_trip: Duration, settings: &[(&str, &str)], test: imp
     for seed in seeds() {
         println!("seed {seed}");
         varve_test::run(async {
-            let source = TestCluster::start(seed).await;
+            let way_back = WayBack::default();
+            let servers = [0, 1, 2].map(|machine| format!("{}:{KAFKA_PORT}", host(machine)));
+            let west = Client::builder(&servers.join(",")).dial_with(way_back.clone()).seed(seed);
+            let source = TestCluster::builder().seed(seed).source("west", west).start().await;
             let target = TestCluster::builder().seed(seed + 1_000);
             let target = target.source("east", source.distant_client(round_trip)).start().await;
+            way_back.0.set(target.simulation().dialer()).unwrap();
             let client = source.client().await;
             let topic = NewTopic::new("orders").partitions(1);
             let topic =

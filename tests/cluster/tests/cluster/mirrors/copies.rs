@@ -15,7 +15,7 @@ use varve_test::{TestCluster, TestClusterBuilder};
 use super::{COMPACTED, SECOND, first_partition, offset, orders, request, with_sites};
 use crate::send;
 
-const GROUP: &str = "billing";
+pub(super) const GROUP: &str = "billing";
 /// More than two rounds.
 const ROUNDS: Duration = SECOND.saturating_mul(12);
 

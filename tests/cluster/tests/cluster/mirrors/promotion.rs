@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use varve_client::describe_mirrors::MirrorHealth;
-use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction, TOPICS_MAX};
+use varve_client::manage_mirrors::{FROM_END, ManageMirrorsRequest, MirrorAction, TOPICS_MAX};
 use varve_client::{
-    CommitPolicy, ErrorCode, IsolationLevel, NewTopic, OffsetReset, OffsetSpec, ProducerRecord,
-    TopicPartition,
+    CommitPolicy, ConfigChange, ErrorCode, IsolationLevel, NewTopic, OffsetReset, OffsetSpec,
+    ProducerRecord, TopicPartition,
 };
 use varve_mirror::{Promote, PromoteError, Source, Stage, aborted_at_cut, fail_over, unfence};
 use varve_protocol::messages::ProduceRequest;
@@ -16,18 +16,24 @@ use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use varve_test::{BrokerId, TestCluster};
 
-use super::copies::{commit, committed};
-use super::{SECOND, Sites, first_partition, offset, request, with_distant_sites, with_sites};
+use super::copies::{GROUP, commit, committed};
+use super::{
+    SECOND, Sites, first_partition, offset, orders, request, with_distant_sites, with_sites,
+};
 use crate::send;
 
 impl Sites {
     pub(super) async fn promote(&self) -> Result<(), PromoteError> {
+        self.promote_with(None).await
+    }
+
+    async fn promote_with(&self, reverse_as: Option<&str>) -> Result<(), PromoteError> {
         let promote = Promote {
             own: &Source::new(self.target.client().await),
             source: &Source::new(self.client.clone()),
             topics: &["orders".to_owned()],
             sets_fence: true,
-            reverse_as: None,
+            reverse_as,
             timeout: 10 * SECOND,
             on_note: &|_| (),
         };
@@ -240,6 +246,77 @@ fn a_failed_promotion_leaves_the_fence_until_unfence() {
         let error = unfence(&Source::new(sites.client.clone()), &own, &mirrors).await.unwrap_err();
         assert!(error.to_string().contains("records that the source lacks"), "{error}");
         assert!(is_fenced());
+    });
+}
+
+#[test]
+fn a_promotion_is_not_repeated_after_its_fence_is_gone() {
+    with_sites(&[], async |sites| {
+        sites.order(MirrorAction::Start).await;
+        sites.promote().await.unwrap();
+        sites.promote().await.unwrap();
+        let open = [ConfigChange::set("read.only", "false")];
+        sites.client.admin().alter_config(&orders(), &open, false).await.unwrap();
+        sleep(SECOND).await;
+        let error = sites.promote().await.unwrap_err();
+        assert!(error.to_string().contains("its source is not fenced"), "{error}");
+    });
+}
+
+#[test]
+fn a_promotion_removes_the_copy_of_a_deleted_offset() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..3).await;
+        commit(&sites.client.admin(), 2).await;
+        sites.order(MirrorAction::Start).await;
+        sleep(15 * SECOND).await;
+        assert_eq!(committed(&sites.admin).await, Some(2));
+        sites.client.admin().delete_group(GROUP).await.unwrap();
+        sites.promote().await.unwrap();
+        assert_eq!(committed(&sites.admin).await, None);
+    });
+}
+
+#[test]
+fn a_reversal_deletes_no_record_that_only_the_source_has() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..3).await;
+        let start = ManageMirrorsRequest { from_ms: FROM_END, ..request(MirrorAction::Start) };
+        assert_eq!(sites.admin.manage_mirrors(None, &start).await.unwrap().findings, []);
+        sleep(5 * SECOND).await;
+        let error = sites.promote_with(Some("west")).await.unwrap_err();
+        assert_eq!(error.stage, Stage::Checking, "{error}");
+        assert!(error.to_string().contains("only the source has the offsets 0 to 2"), "{error}");
+
+        sites.trim(3).await;
+        sites.promote_with(Some("west")).await.unwrap();
+        assert_eq!(sites.write_here("own").await, 3);
+        sleep(5 * SECOND).await;
+        assert_eq!(offset(&sites.client.admin(), OffsetSpec::Latest).await, 4);
+    });
+}
+
+#[test]
+fn a_producer_finds_the_new_topic_after_a_resync() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..3).await;
+        sites.order(MirrorAction::Start).await;
+        sites.check_equal(false).await;
+        sites.fail_over().await;
+        let admin = sites.client.admin();
+        let resync =
+            ManageMirrorsRequest { source: "west".to_owned(), ..request(MirrorAction::Resync) };
+        let findings = admin.manage_mirrors(None, &resync).await.unwrap().findings;
+        assert!(findings.iter().all(|finding| !finding.is_error), "{findings:?}");
+        sleep(10 * SECOND).await;
+        let mirrors = admin.describe_mirrors().await.unwrap().mirrors;
+        fail_over(&admin, &mirrors, 30 * SECOND).await.unwrap();
+
+        let record = || ProducerRecord::new("orders", "again");
+        let rejected = sites.producer.send(record()).await.unwrap_err();
+        assert_eq!(rejected.code(), Some(ErrorCode::PolicyViolation));
+        sleep(SECOND).await;
+        assert_eq!(sites.producer.send(record()).await.unwrap().offset, 3);
     });
 }
 
