@@ -2,12 +2,15 @@
 
 use std::convert::Infallible;
 use std::error::Error;
+use std::sync::Arc;
 
 use tokio::time::sleep;
 use varve_client::{
     CommitPolicy, Compression, ConnectError, ErrorCode, IsolationLevel, OffsetReset, Producer,
     TopicPartition, Transaction,
 };
+use varve_metadata::TopicImage;
+use varve_metadata::topic_config::READ_ONLY;
 use varve_mirror::{Failure, FetchLimits, Position};
 use varve_protocol::records::{Batches, DecompressLimits};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex};
@@ -173,8 +176,19 @@ impl Run {
                 consumer.mark(&input);
                 consumer.commit().await?;
             }
-            self.model.borrow_mut().committed = input.offset + 1;
+            if self.takes_input(site) {
+                self.model.borrow_mut().committed.insert(site, input.offset + 1);
+            }
         }
+    }
+
+    /// Whether no promotion has stopped the writes to a site. A promotion may miss later commits.
+    fn takes_input(&self, site: SiteId) -> bool {
+        let image = self.site(site).cluster.newest_image().unwrap_or_default();
+        let is_writable =
+            |topic: &Arc<TopicImage>| !topic.is_mirror() && !topic.configs.contains_key(READ_ONLY);
+        let has_stopped = site == SiteId::East && self.model.borrow().has_east_stopped_writing;
+        image.topic(INPUT.0).is_some_and(is_writable) && !has_stopped
     }
 
     fn consumer_site(&self) -> SiteId {

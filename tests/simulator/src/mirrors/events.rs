@@ -9,7 +9,7 @@ use varve_client::{
 use varve_test::BrokerId;
 
 use super::model::{
-    ADDED, COMPACTED, Damage, FRAGILE, History, INPUT, OUTPUT, Partition, SiteId, TRIMMED, Write,
+    ADDED, COMPACTED, Damage, FRAGILE, History, INPUT, OUTPUT, SiteId, TRIMMED, Write,
 };
 use super::operator::{order, request};
 use super::site::Site;
@@ -33,8 +33,8 @@ impl Run {
             create(&self.east, topic).await;
         }
         create(&self.west, NewTopic::new(LOCAL).partitions(1)).await;
-        self.write_some(INPUT, History::Common).await;
-        self.write_some(FRAGILE, History::Common).await;
+        self.write_some(Write::new(SiteId::East, INPUT)).await;
+        self.write_some(Write::new(SiteId::East, FRAGILE)).await;
         commit_early(&self.east, EARLY_OFFSET - 1).await;
     }
 
@@ -45,19 +45,18 @@ impl Run {
             self.move_early_group(),
             self.sometimes(3, async { self.model.borrow_mut().has_consumer_moved = true }),
             self.sometimes(2, self.trim()),
-            self.sometimes(3, self.pause_mirror(COMPACTED.0)),
-            self.sometimes(6, self.pause_mirror(TRIMMED.0)),
-            self.sometimes(8, self.pause_mirror(OUTPUT.0)),
+            self.sometimes(3, self.delete_key_during_pause()),
+            self.sometimes(6, self.pause_mirror(TRIMMED.0, async {})),
+            self.sometimes(8, self.pause_mirror(OUTPUT.0, async {})),
             self.sometimes(4, self.add_partition()),
             self.sometimes(3, self.damage()),
         );
     }
 
-    /// A new producer writes a few records at east.
-    pub(super) async fn write_some(&self, partition: Partition, history: History) {
-        let write = Write { history, ..Write::new(SiteId::East, partition) };
+    /// A new producer writes a few records.
+    pub(super) async fn write_some(&self, write: Write) {
         let attempt = async || {
-            let producer = self.producer(SiteId::East, None).await?;
+            let producer = self.producer(write.site, None).await?;
             for _ in 0..self.pick(&[1, 2, 4]) {
                 self.send(&producer, write).await?;
             }
@@ -87,8 +86,18 @@ impl Run {
         retry("trim", async || self.east.admin().delete_records(&trims).await?.remove(0).1).await;
     }
 
-    async fn pause_mirror(&self, topic: &str) {
+    /// No other write has this key, so a missed tombstone leaves its value for good.
+    async fn delete_key_during_pause(&self) {
+        let write = Write { key: u8::MAX, ..Write::new(SiteId::East, COMPACTED) };
+        self.write_some(write).await;
+        self.pause(0..=500).await;
+        self.pause_mirror(COMPACTED.0, self.write_some(Write { is_tombstone: true, ..write }))
+            .await;
+    }
+
+    async fn pause_mirror(&self, topic: &str, meanwhile: impl Future<Output = ()>) {
         order(&self.west, &request(MirrorAction::Pause, &[topic])).await;
+        meanwhile.await;
         self.pause(1_000..=8_000).await;
         order(&self.west, &request(MirrorAction::Resume, &[topic])).await;
     }
@@ -98,7 +107,7 @@ impl Run {
         let more = [NewPartitions::up_to(ADDED.0, ADDED.1 + 1)];
         let add = async || self.east.admin().create_partitions(&more, false).await?.remove(0).1;
         retry("add a partition", async || allow(add().await, ErrorCode::InvalidPartitions)).await;
-        self.write_some(ADDED, History::Common).await;
+        self.write_some(Write::new(SiteId::East, ADDED)).await;
     }
 
     async fn damage(&self) {
@@ -123,7 +132,11 @@ impl Run {
             self.east.cluster.settled().await.expect("a cluster recovers");
         }
         if damage != Deleted {
-            self.write_some(FRAGILE, History::AfterLoss).await;
+            self.write_some(Write {
+                history: History::AfterLoss,
+                ..Write::new(SiteId::East, FRAGILE)
+            })
+            .await;
         }
     }
 
@@ -134,7 +147,8 @@ impl Run {
         let [complete, behind] = [BrokerId(1), BrokerId(2)];
         cluster.settled().await.expect("a cluster recovers");
         cluster.crash(behind);
-        self.write_some(FRAGILE, History::Lost).await;
+        self.write_some(Write { history: History::Lost, ..Write::new(SiteId::East, FRAGILE) })
+            .await;
         self.pause(0..=1_000).await;
         cluster.crash(complete);
         cluster.restart(behind);

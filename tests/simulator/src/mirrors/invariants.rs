@@ -75,6 +75,7 @@ fn check_mirror(model: &Model, site: &Site, partition: Partition) -> CheckResult
             cut_separates_sites(model, partition, &log)?;
         }
         is_prefix(model, partition, &log)?;
+        state.halt.map_or(Ok(()), |halt| halt_has_reason(model, partition, halt))?;
         if !state.is_unverified() && state.halt.is_none() && !model.doubtful.contains(&partition) {
             shows_no_aborted_record(model, &log)?;
         }
@@ -242,7 +243,7 @@ fn nothing_is_skipped(run: &Run, owner: &Site) -> CheckResult {
     }
 }
 
-/// Invariant 6. The group had this offset when the promotion began.
+/// Invariant 6. The group had this offset when the writes to the source stopped.
 pub(super) async fn stopped_group_repeats_nothing(site: &Site, committed: i64) -> CheckResult {
     match group_offset(site, COPIER).await {
         found if found >= committed => Ok(()),
@@ -297,22 +298,31 @@ pub(super) async fn source_harms_nothing(run: &Run) -> CheckResult {
 }
 
 /// Invariant 9.
+fn halt_has_reason(model: &Model, partition: Partition, halt: HaltReason) -> CheckResult {
+    let damage = model.damage.filter(|_| partition == FRAGILE);
+    let has_reason = match halt {
+        HaltReason::Paused => true,
+        HaltReason::TopicDeleted => damage == Some(Damage::Deleted),
+        HaltReason::TopicRecreated => damage == Some(Damage::Recreated),
+        // The leader commits an epoch of the source before its first batch, so it may have no lost record.
+        HaltReason::Diverged => damage == Some(Damage::LostRecords),
+        HaltReason::MissedCleanup => partition == COMPACTED,
+        _ => false,
+    };
+    if has_reason { Ok(()) } else { violated(CONVERGES, "it halts without a reason".to_owned()) }
+}
+
+/// Invariant 9.
 fn catches_up_or_halts(run: &Run, site: &Site, partition: Partition) -> CheckResult {
-    let model = run.model.borrow();
     let state = site.mirror(partition).expect("it is a mirror");
     let source = run.site(site.id.other());
-    let damage = model.damage.filter(|_| partition == FRAGILE);
     let is_right = match state.halt {
-        None if state.cut.is_some() => true,
+        _ if state.cut.is_some() => true,
         None => !state.is_unverified() && has_all(site, source, partition) == Some(true),
-        Some(HaltReason::TopicDeleted) => damage == Some(Damage::Deleted),
-        Some(HaltReason::TopicRecreated) => damage == Some(Damage::Recreated),
-        // The leader commits an epoch of the source before its first batch, so it may have no lost record.
-        Some(HaltReason::Diverged) => damage == Some(Damage::LostRecords),
-        Some(HaltReason::MissedCleanup) if partition == COMPACTED => {
-            state.cut.is_some() || site.log(partition).is_some_and(|log| is_wrong(&model, &log))
+        Some(HaltReason::MissedCleanup) => {
+            is_wrong(&run.model.borrow(), &leader_log(site, partition)?)
         }
-        Some(_) => false,
+        Some(halt) => halt != HaltReason::Paused,
     };
     let logs = || [site, source].map(|site| site.log(partition));
     match is_right {

@@ -22,7 +22,7 @@ pub(super) const TOPICS: [&str; 4] = [INPUT.0, OUTPUT.0, COMPACTED.0, FRAGILE.0]
 /// Of each record that is no tombstone. A header has the number of its write.
 pub(super) const VALUE: &str = "a value";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SiteId {
     East,
     West,
@@ -44,8 +44,8 @@ pub(super) struct Model {
     pub(super) doubtful: BTreeSet<Partition>,
     /// Whether it has warned that groups may skip input.
     pub(super) may_lack_output: bool,
-    /// The last acknowledged offset of the group that copies.
-    pub(super) committed: i64,
+    /// The last offset that the group which copies has committed at each site, while that took records.
+    pub(super) committed: BTreeMap<SiteId, i64>,
     pub(super) has_consumer_moved: bool,
     pub(super) has_east_stopped_writing: bool,
     /// The writes that the running consumer has received.

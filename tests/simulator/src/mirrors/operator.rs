@@ -10,9 +10,7 @@ use varve_test::invariants::CheckResult;
 
 use super::faults::repair_machines;
 use super::invariants;
-use super::model::{
-    Damage, FRAGILE, History, INPUT, OUTPUT, PARTITIONS, Partition, SiteId, TOPICS,
-};
+use super::model::{Damage, FRAGILE, INPUT, OUTPUT, PARTITIONS, Partition, SiteId, TOPICS, Write};
 use super::site::{OTHER, Site};
 use super::{Run, SECOND, retry, until};
 
@@ -61,7 +59,7 @@ impl Run {
         match ending {
             Ending::Reverse => self.promote(&self.east, ending).await?,
             Ending::PromoteUnfenced => {
-                self.write_some(INPUT, History::Common).await;
+                self.write_some(Write::new(SiteId::East, INPUT)).await;
                 invariants::alerts_name_strays(self).await?;
             }
             Ending::Failover => {
@@ -79,7 +77,6 @@ impl Run {
 
     /// Leaves out the topics that have halted.
     async fn promote(&self, site: &Site, ending: Ending) -> CheckResult {
-        let committed = self.model.borrow().committed;
         let command = async || {
             let mut topics = Vec::new();
             for mirror in site.admin().describe_mirrors().await?.mirrors {
@@ -104,7 +101,8 @@ impl Run {
         };
         self.command("promote", command).await;
         self.wait_for_cuts(site).await;
-        invariants::stopped_group_repeats_nothing(site, committed).await
+        let committed = self.model.borrow().committed.get(&site.id.other()).copied();
+        invariants::stopped_group_repeats_nothing(site, committed.unwrap_or(0)).await
     }
 
     async fn fail_over(&self) -> CheckResult {
