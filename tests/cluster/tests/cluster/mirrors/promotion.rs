@@ -214,24 +214,31 @@ fn a_failed_promotion_leaves_the_fence_until_unfence() {
             let image = sites.source.newest_image().unwrap();
             image.topic("orders").unwrap().configs.contains_key("read.only")
         };
-        // The check waits for the first transaction. The second one begins after the check has read the ends.
-        let first = writer.begin().await.unwrap();
-        first.send(ProducerRecord::new("orders", "first")).await.unwrap();
         let other = sites.client.producer().transactional_id("other").build().await.unwrap();
-        let second = other.begin().await.unwrap();
+        // Transactions overlap, and each ends soon. Only the last one before the fence stays open.
         let write = async {
-            sleep(SECOND).await;
-            second.send(ProducerRecord::new("orders", "second")).await.unwrap();
-            first.commit().await.unwrap();
+            let record = || ProducerRecord::new("orders", "open");
+            let mut open = writer.begin().await.unwrap();
+            open.send(record()).await.unwrap();
+            for producer in [&other, &writer].into_iter().cycle() {
+                let next = producer.begin().await.unwrap();
+                if next.send(record()).await.is_err() {
+                    next.abort().await.unwrap();
+                    break;
+                }
+                std::mem::replace(&mut open, next).commit().await.unwrap();
+                sleep(SECOND / 20).await;
+            }
+            open
         };
-        let (result, ()) = tokio::join!(sites.promote(), write);
+        let (result, open) = tokio::join!(sites.promote(), write);
         let error = result.unwrap_err();
         assert_eq!(error.stage, Stage::Fenced, "{error}");
         assert!(error.to_string().contains("open transaction"), "{error}");
         assert!(is_fenced());
         let rejected = sites.producer.send(ProducerRecord::new("orders", "fenced")).await;
         assert_eq!(rejected.unwrap_err().code(), Some(ErrorCode::PolicyViolation));
-        second.commit().await.unwrap();
+        open.commit().await.unwrap();
 
         let mirrors = sites.admin.describe_mirrors().await.unwrap().mirrors;
         let own = Source::new(sites.target.client().await);
