@@ -690,8 +690,10 @@ fn a_topic_that_is_rebuilt_from_a_label_keeps_its_pointers() {
 #[test]
 fn the_label_of_a_mirror_makes_it_read_only_and_keeps_its_records() {
     let mut image = image_with(1, &[("t", 1)]);
-    let source =
-        varve_metadata::record::MirrorSourceRecord { topic_id: TopicId(1), ..<_>::default() };
+    let source = varve_metadata::record::MirrorSourceRecord {
+        topic_id: TopicId(1),
+        source: Some(<_>::default()),
+    };
     apply(&mut image, &[source.into()]);
     let broker = image.broker(BrokerId(1)).unwrap();
     let configs = crate::plan::Label::of(&image, broker, image.topic("t").unwrap()).configs;
