@@ -14,6 +14,9 @@ use crate::obstacle::{Obstacle, retry};
 use crate::source::{Failure, Source};
 use crate::verify::{RemoteSide, Side};
 
+/// A leader that begins an epoch reports no progress for a moment, like a partition without a leader.
+const NEW_EPOCH_TIME: Duration = Duration::from_secs(3);
+
 /// A transaction of the source that a failover has aborted in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedAtCut {
@@ -33,6 +36,11 @@ pub async fn fail_over(
 ) -> Result<Vec<MirrorDescription>, Obstacle> {
     let names: Vec<_> = mirrors.iter().map(|mirror| mirror.name.clone()).collect();
     retry(timeout, |_| (), || commit(admin, mirrors, Promotion::Failover)).await?;
+    if let Ok(promoted) =
+        retry(NEW_EPOCH_TIME, |_| (), || with_cuts(admin, &names, |_| false)).await
+    {
+        return Ok(promoted);
+    }
     let is_offline = |partition: &MirrorPartition| partition.progress.is_none();
     match retry(timeout, |_| (), || with_cuts(admin, &names, is_offline)).await {
         Ok(promoted) => Ok(promoted),
