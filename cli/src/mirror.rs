@@ -78,7 +78,7 @@ pub(crate) enum MirrorCommand {
         source: String,
         #[arg(value_name = "TOPIC", required_unless_present = "all")]
         topics: Vec<String>,
-        /// All topics that the other site has taken over
+        /// All topics that have failed over to the other site
         #[arg(long, conflicts_with = "topics")]
         all: bool,
         #[command(flatten)]
@@ -350,9 +350,10 @@ async fn resync(admin: &Admin, mut request: ManageMirrorsRequest) -> Result<Vec<
     }
     if request.topics.is_empty() {
         return Err(CliError::failed(format!(
-            "{} has taken over no topic of this cluster",
+            "no topic of this cluster has failed over to {}",
             request.source
-        )));
+        ))
+        .help("after varve mirror promote, name the topics"));
     }
     check_and_change(admin, &request, "follows its source").await?;
     Ok(request.topics)

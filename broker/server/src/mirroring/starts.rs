@@ -65,9 +65,11 @@ pub(crate) async fn plan_starts(
         _ => source.client().admin().describe_mirrors().await?.mirrors,
     };
     let own_id = broker.metadata.load().cluster_id().to_owned();
-    let taken_over = promoted
-        .iter()
-        .filter(|mirror| mirror.source.cluster_id == own_id && mirror.source.promotion.is_some());
+    // After a planned promotion, the user may have returned to this cluster. So such a topic must be named.
+    let taken_over = promoted.iter().filter(|mirror| {
+        mirror.source.cluster_id == own_id
+            && matches!(mirror.source.promotion, Some(Promotion::Failover | Promotion::Reversed))
+    });
     let mut plan =
         Plan { topics: taken_over.map(|mirror| mirror.name.clone()).collect(), ..Plan::default() };
     let mut sources = Vec::new();
