@@ -143,10 +143,21 @@ pub async fn unfence(
     mirrors: &[MirrorDescription],
 ) -> Result<(), Obstacle> {
     let topics: Vec<_> = mirrors.iter().map(|mirror| &*mirror.name).collect();
+    let Some(first) = topics.first() else { return Ok(()) };
     let located = source.locate(&topics).await?;
+    let fence = Fence::choose(source, first).await?;
+    // This cluster learns of a reversal only some seconds later.
+    let theirs = match fence {
+        Fence::ReadOnly => source.client().admin().describe_mirrors().await?.mirrors,
+        Fence::Acl | Fence::Size => Vec::new(),
+    };
+    let following = theirs.iter().filter(|mirror| mirror.source.promotion.is_none());
+    let following: BTreeSet<_> = following.map(|mirror| &mirror.name).collect();
     for mirror in mirrors {
         located.followed(&mirror.source)?;
-        if mirror.source.promotion == Some(Promotion::Reversed) {
+        if mirror.source.promotion == Some(Promotion::Reversed)
+            || mirror.source.promotion.is_some() && following.contains(&mirror.name)
+        {
             return Err(Obstacle::fatal(format_args!(
                 "the source of {} is a mirror; promote it there",
                 mirror.name
@@ -163,8 +174,7 @@ pub async fn unfence(
             )));
         }
     }
-    let Some(first) = topics.first() else { return Ok(()) };
-    let Some((name, value)) = Fence::choose(source, first).await?.setting() else {
+    let Some((name, value)) = fence.setting() else {
         let filters: Vec<_> = topics.iter().map(|topic| filter_of(&fence_acl(topic))).collect();
         return Ok(source.client().admin().delete_acls(&filters).await.map(drop)?);
     };

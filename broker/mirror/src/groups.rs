@@ -264,6 +264,14 @@ impl OtherOffset {
         self.own_offset < Some(self.source_offset)
     }
 
+    /// Whether the group would skip records here, if the source has these offsets.
+    pub(crate) fn is_ahead_of(&self, groups: &[GroupOffsets]) -> bool {
+        let offsets =
+            groups.iter().filter(|group| group.id == self.group).flat_map(|group| &group.offsets);
+        let committed = offsets.filter_map(|offsets| offsets.get(&self.partition)).next();
+        self.own_offset > committed.map(|committed| committed.offset)
+    }
+
     pub(crate) fn group(&self) -> &str {
         &self.group
     }

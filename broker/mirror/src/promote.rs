@@ -30,6 +30,7 @@ use crate::fence::Fence;
 use crate::groups::{GroupFilter, GroupOffsets, OtherOffset, compare_offsets};
 use crate::obstacle::{Obstacle, retry};
 use crate::source::{Edge, Failure, Position, Source};
+use crate::strays::{Scan, scan_for_strays};
 
 /// Writes stop for about as long as the mirrors are behind.
 const LAG_MS_MAX: i64 = 2_000;
@@ -134,7 +135,7 @@ impl Promote<'_> {
             self.retry(|| self.reverse(name, true)).await?;
             self.retry(|| self.check_reversal(&mirrors)).await?;
         }
-        self.retry(|| self.check_earlier(&mirrors)).await?;
+        self.retry(|| self.check_promoted(&mirrors)).await?;
         Ok(fence)
     }
 
@@ -170,6 +171,11 @@ impl Promote<'_> {
         if let Some(name) = self.reverse_as {
             self.retry(|| self.check_unchanged(&promoted)).await.map_err(at(Stage::Promoted))?;
             self.retry(|| self.reverse(name, false)).await.map_err(at(Stage::Promoted))?;
+        } else {
+            let stray =
+                self.retry(|| self.find_stray(&promoted)).await.map_err(at(Stage::Promoted))?;
+            stray.map_or(Ok(()), Err).map_err(at(Stage::Diverged))?;
+            self.retry(|| self.check_promoted(&promoted)).await.map_err(at(Stage::Promoted))?;
         }
         Ok(promoted)
     }
@@ -234,10 +240,15 @@ impl Promote<'_> {
         });
         if !sabotage::is_on(Sabotage::PromoteWithoutOffsets) {
             // A round waits for all mirrors of the source. Stopped groups need none.
-            let groups = self.read_groups(&mirrors).await?;
+            let groups = self.read_groups(unpromoted(&mirrors)).await?;
             if compare_offsets(self.own, &groups).await?.iter().any(OtherOffset::is_behind) {
                 self.copy_groups(&mirrors, &groups).await?;
             }
+        }
+        if let Some(fence) = fence
+            && !fence.is_set(self.source, &Vec::from_iter(names.iter().map(String::as_str))).await?
+        {
+            return Err(Obstacle::retriable(format_args!("the source no longer has {fence}")));
         }
         quiet.await;
         match self.source_offsets(&mirrors, Edge::LogEnd).await? == ends {
@@ -251,11 +262,12 @@ impl Promote<'_> {
     /// The groups of the source, with the login of the operator.
     async fn read_groups(
         &self,
-        mirrors: &[MirrorDescription],
+        mirrors: Vec<&MirrorDescription>,
     ) -> Result<Vec<GroupOffsets>, Obstacle> {
         let listed = self.own.client().admin().list_groups(&[], &[]).await?;
         let known: Vec<_> = listed.into_iter().map(|listing| listing.group).collect();
-        let groups = self.source.groups(&group_filter(mirrors)?, &known, true).await?;
+        let filter = GroupFilter::new(mirrors.into_iter().map(|mirror| &mirror.source))?;
+        let groups = self.source.groups(&filter, &known, true).await?;
         // Its next commits would be replaced with their older copies.
         match groups
             .iter()
@@ -289,7 +301,7 @@ impl Promote<'_> {
         let others = compare_offsets(self.own, groups).await?;
         match others.iter().find(|other| other.is_behind()) {
             Some(behind) => Err(Obstacle::retriable(format_args!(
-                "{behind}; if the group has committed here, delete those offsets with varve group delete; \
+                "{behind}; if the group has committed here, run varve group offset-delete for this topic; \
                  otherwise allow the user of the brokers Describe on the group at the source"
             ))),
             None => Ok(others),
@@ -302,15 +314,18 @@ impl Promote<'_> {
         &self,
         mirrors: &[MirrorDescription],
     ) -> Result<Vec<GroupOffsets>, Obstacle> {
-        let groups = self.read_groups(mirrors).await?;
+        let groups = self.read_groups(unpromoted(mirrors)).await?;
         let mut others = self.copy_groups(mirrors, &groups).await?;
-        // The copy of a running group can be newer than what was read above.
+        if !others.is_empty() {
+            // The copy of a running group can be newer than what was read above.
+            let later = self.read_groups(unpromoted(mirrors)).await?;
+            others.retain(|other| other.is_ahead_of(&later));
+        }
         let running: BTreeSet<_> = groups
             .iter()
             .filter(|group| group.is_running && !group.is_empty())
             .map(|group| &*group.id)
             .collect();
-        others.retain(|other| !running.contains(other.group()));
         others.dedup_by(|other, first| other.group() == first.group());
         let running = running.into_iter().map(|id| Note::RunningGroup(id.to_owned()));
         running.chain(others.into_iter().map(Note::MovedGroup)).for_each(self.on_note);
@@ -323,8 +338,7 @@ impl Promote<'_> {
         mirrors: &[MirrorDescription],
         groups: &[GroupOffsets],
     ) -> Result<(), Obstacle> {
-        let following = mirrors.iter().filter(|mirror| mirror.source.promotion.is_none());
-        let missing = self.missing_starts(following.collect()).await?;
+        let missing = self.missing_starts(unpromoted(mirrors)).await?;
         for group in groups {
             for (name, committed) in group.offsets.iter().flatten() {
                 if missing
@@ -365,9 +379,17 @@ impl Promote<'_> {
         Ok(missing.filter(|(_, missing)| !missing.is_empty()).collect())
     }
 
-    /// The source would trim the records that this cluster lacks, without an undo.
+    /// As a mirror, the source would lose the records and the offsets that this cluster lacks, without an undo.
     async fn check_reversal(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
-        match self.missing_starts(self.not_followed(mirrors).await?).await?.first_key_value() {
+        let remaining = self.not_followed(mirrors).await?;
+        let promoted = remaining.iter().copied().filter(|mirror| mirror.source.promotion.is_some());
+        let groups = self.read_groups(promoted.collect()).await?;
+        if let Some(behind) =
+            compare_offsets(self.own, &groups).await?.iter().find(|other| other.is_behind())
+        {
+            return Err(Obstacle::retriable(format_args!("{behind}; see varve mirror offsets")));
+        }
+        match self.missing_starts(remaining).await?.first_key_value() {
             Some((name, missing)) => Err(Obstacle::fatal(format_args!(
                 "only the source has the offsets {} to {} of {name}, and would delete them as a mirror; \
                  trim them there first, or leave out --reverse",
@@ -378,8 +400,41 @@ impl Promote<'_> {
         }
     }
 
-    /// An earlier promotion is complete only while its source is fenced, and has no later records.
-    async fn check_earlier(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
+    /// The source may have more than the cuts after an unclean election here, or if a writer has passed the fence.
+    async fn find_stray(
+        &self,
+        promoted: &[MirrorDescription],
+    ) -> Result<Option<Obstacle>, Obstacle> {
+        let planned =
+            promoted.iter().filter(|mirror| mirror.source.promotion == Some(Promotion::Planned));
+        let ends = self.offsets_of(planned.collect(), Edge::LogEnd).await?;
+        for (mirror, name, partition) in partitions(promoted) {
+            let Some((mut offset, end)) = partition.state.cut_offset().zip(ends.get(&name)) else {
+                continue;
+            };
+            while offset < *end {
+                let located = self.source.locate(&[&mirror.name]).await?;
+                let leaders = &located.followed(&mirror.source)?.leaders;
+                let leader = usize::try_from(name.partition).ok().and_then(|at| leaders.get(at));
+                let leader = *leader.ok_or(Failure::Incomplete)?;
+                let partition = PartitionIndex(name.partition);
+                let position = Position { topic: &mirror.name, partition, leader, offset };
+                match scan_for_strays(&self.source.link(leader.broker).await?, position).await? {
+                    Scan::NoneBefore(next) if next > offset => offset = next,
+                    Scan::NoneBefore(_) => return Err(Failure::Incomplete.into()),
+                    Scan::Found(first) => {
+                        return Ok(Some(Obstacle::fatal(format_args!(
+                            "only the source has the record at offset {first} of {name}"
+                        ))));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// A promotion is complete only while its source is fenced, and has no later records.
+    async fn check_promoted(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
         let promoted =
             mirrors.iter().filter(|mirror| mirror.source.promotion == Some(Promotion::Planned));
         let promoted = match self.reverse_as {
@@ -399,9 +454,7 @@ impl Promote<'_> {
                 .fault(&mirror.source)
                 .filter(|_| partition.health() == MirrorHealth::Split)
             {
-                return Err(Obstacle::fatal(format_args!(
-                    "{name} was promoted earlier, and {fault}"
-                )));
+                return Err(Obstacle::fatal(format_args!("{name} is promoted, and {fault}")));
             }
         }
         if !self.sets_fence {
@@ -409,10 +462,12 @@ impl Promote<'_> {
         }
         let topics: Vec<_> = promoted.iter().map(|mirror| &*mirror.name).collect();
         let fence = Fence::choose(self.source, &first.name).await?;
-        fence.is_set(self.source, &topics).await?.then_some(()).ok_or(Obstacle::fatal(
-            "a topic was promoted earlier, and its source is not fenced; delete the topic here and start \
-             its mirror again, or run varve mirror forget",
-        ))
+        fence.is_set(self.source, &topics).await?.then_some(()).ok_or_else(|| {
+            Obstacle::retriable(format_args!(
+                "a topic is promoted, but its source is not fenced; stop its writers there and use --no-fence, \
+                 or fence it with {fence}"
+            ))
+        })
     }
 
     /// The mirrors that the source does not follow yet.
@@ -468,11 +523,7 @@ impl Promote<'_> {
         mirrors: &[MirrorDescription],
         edge: Edge,
     ) -> Result<Offsets, Obstacle> {
-        self.offsets_of(
-            mirrors.iter().filter(|mirror| mirror.source.promotion.is_none()).collect(),
-            edge,
-        )
-        .await
+        self.offsets_of(unpromoted(mirrors), edge).await
     }
 
     async fn offsets_of(
@@ -522,9 +573,12 @@ impl Promote<'_> {
     }
 }
 
+fn unpromoted(mirrors: &[MirrorDescription]) -> Vec<&MirrorDescription> {
+    mirrors.iter().filter(|mirror| mirror.source.promotion.is_none()).collect()
+}
+
 fn following(mirrors: &[MirrorDescription]) -> Vec<String> {
-    let following = mirrors.iter().filter(|mirror| mirror.source.promotion.is_none());
-    following.map(|mirror| mirror.name.clone()).collect()
+    unpromoted(mirrors).into_iter().map(|mirror| mirror.name.clone()).collect()
 }
 
 fn partitions(
@@ -554,12 +608,6 @@ fn check_health(
         ))),
         _ => Ok(()),
     }
-}
-
-fn group_filter(mirrors: &[MirrorDescription]) -> Result<GroupFilter, Failure> {
-    GroupFilter::new(
-        mirrors.iter().map(|mirror| &mirror.source).filter(|source| source.promotion.is_none()),
-    )
 }
 
 /// An unclean election can take records from a mirror after its last check.

@@ -271,6 +271,24 @@ fn a_promotion_is_not_repeated_after_its_fence_is_gone() {
 }
 
 #[test]
+fn a_repeated_promotion_finds_a_stray_record_before_the_watch_does() {
+    with_sites(&[], async |sites| {
+        sites.order(MirrorAction::Start).await;
+        sites.promote().await.unwrap();
+        for is_fenced in ["false", "true"] {
+            let change = [ConfigChange::set("read.only", is_fenced)];
+            sites.client.admin().alter_config(&orders(), &change, false).await.unwrap();
+            sleep(SECOND / 5).await;
+            if is_fenced == "false" {
+                send(&sites.producer, 0..1).await;
+            }
+        }
+        let error = sites.promote().await.unwrap_err();
+        assert!(error.to_string().contains("offset"), "{error}");
+    });
+}
+
+#[test]
 fn a_promotion_removes_the_copy_of_a_deleted_offset() {
     with_sites(&[], async |sites| {
         send(&sites.producer, 0..3).await;
@@ -297,6 +315,10 @@ fn a_reversal_deletes_no_record_that_only_the_source_has() {
 
         sites.trim(3).await;
         sites.promote_with(Some("west")).await.unwrap();
+        let mirrors = sites.admin.describe_mirrors().await.unwrap().mirrors;
+        let own = Source::new(sites.target.client().await);
+        let error = unfence(&Source::new(sites.client.clone()), &own, &mirrors).await.unwrap_err();
+        assert!(error.to_string().contains("promote it there"), "{error}");
         assert_eq!(sites.write_here("own").await, 3);
         sleep(5 * SECOND).await;
         assert_eq!(offset(&sites.client.admin(), OffsetSpec::Latest).await, 4);
