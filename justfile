@@ -64,6 +64,11 @@ compare-builds old new *options:
 compare-clients *options: release
     cargo run --release -p varve-benches --features compare-clients -- compare-clients {{options}}
 
+# --only memory|processor|lag; needs Java 25, Maven and 8 GB of disk
+# Copies topics of an Apache Kafka with mirrors and with a warm MirrorMaker 2: processor time, memory and lag
+compare-mirrors *options: release
+    tests/suites/compare-mirrors {{options}}
+
 # The responses of varve and of Apache Kafka to the same requests, of transactions, groups and denied users, in every version (needs Java 25 and Maven)
 compare-answers *options:
     tests/suites/compare-answers {{options}}
@@ -115,6 +120,11 @@ crash-rounds *options: release
 # Real brokers in network namespaces, a different fault in each round; then checks the histories of the clients
 fault-bed *options:
     tests/suites/fault-bed {{options}}
+
+# --rounds 20; needs root
+# Loses a site of three brokers under load, fails over and returns; prints the seconds of records that each failover lost
+lost-site *options: release
+    tests/suites/lost-site {{options}}
 
 # Checks histories that clients wrote, as Jepsen's Kafka workload does, transactions included (--format json)
 check-history *options:
