@@ -39,7 +39,7 @@ pub enum BatchFault {
         "a batch at offset {found} cannot continue a log that ends at {expected}, or the log would span too many offsets"
     )]
     Offset { found: Offset, expected: Offset },
-    #[error("the control batch at offset {0} is no transaction marker")]
+    #[error("the control batch at offset {0} is not a transaction marker")]
     Control(Offset),
 }
 

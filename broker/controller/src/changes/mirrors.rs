@@ -64,7 +64,7 @@ pub enum MirrorError {
     NotReady(String),
     #[error("{0} has failed over, so it may lack records; run `varve mirror resync` at its source")]
     FailedOver(String),
-    #[error("a partition has not committed its cut; see `varve mirror status`")]
+    #[error("a partition is still being promoted; see `varve mirror status`")]
     NoCut,
     #[error("the other cluster has no mirror of this topic, or has forgotten it")]
     OtherTopic,

@@ -107,7 +107,7 @@ impl Run {
 
     fn draw_write(&self, site: SiteId) -> Write {
         let partition = self.pick(&[INPUT, TRIMMED, COMPACTED, COMPACTED]);
-        // The last keys are rare, so a stale value of theirs lasts.
+        // Keys 2 to 5 are rare, so a missed tombstone is not hidden by a later record.
         let key = self.pick(&[0, 0, 0, 1, 1, 1, 2, 3, 4, 5]);
         let is_tombstone = partition == COMPACTED && self.one_in(3);
         Write { key, is_tombstone, ..Write::new(site, partition) }

@@ -33,7 +33,7 @@ struct State {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkFault {
-    /// Connections break.
+    /// Each read fails with a connection reset.
     Cut,
     /// Responses arrive after the fault.
     Stall,
