@@ -94,6 +94,9 @@ message! {
         /// groups had written. That is not so during its first copy, and after a halt. It stays set
         /// after a failover, and then stops the copies.
         is_awaited: bool = false, 0..;
+        /// The source had deleted the records below this offset before the copied offsets of groups were read.
+        /// So this cluster has what those groups have made of them. Trims end here.
+        trim_end: Offset = Offset(0), 0..;
         /// Set by the promotion.
         cut: Option<MirrorCut> = None, 0..;
     }

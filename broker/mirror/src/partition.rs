@@ -18,6 +18,8 @@ use crate::source::{Failure, Located};
 /// A broker of the source can have old metadata, for example during its start. A partition halts only
 /// once all answers have lacked its topic or its epoch for this long. It copies nothing meanwhile.
 const DOUBT_MS_MAX: i64 = 30_000;
+/// How long a trim waits for the offsets of groups. Otherwise stalled rounds would end all retention.
+const TRIM_DELAY_MS_MAX: i64 = 3_600_000;
 
 /// One partition of a mirror, within one leader epoch of this cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,8 +27,10 @@ pub struct PartitionMirror {
     phase: Phase,
     /// Since when the metadata of the source contradicts the mirror.
     doubted_since: Option<MonotonicMs>,
-    /// The first offset of the source in its last response.
-    source_start: Offset,
+    /// The first offset of the source in its last two responses.
+    source_starts: [Offset; 2],
+    /// The oldest trim that waits, and since when.
+    waiting_trim: Option<(Offset, MonotonicMs)>,
 }
 
 /// ```text
@@ -63,7 +67,10 @@ pub struct Local<'a> {
     pub partition_count: i32,
     pub leader_epoch: LeaderEpoch,
     pub first_offset: Offset,
+    pub high_watermark: Offset,
     pub log_end: Offset,
+    /// Then the leader fetches nothing, and no trim waits.
+    pub is_space_low: bool,
 }
 
 /// What the leader does after an input.
@@ -169,7 +176,8 @@ impl PartitionMirror {
         if start >= OFFSET_MAX {
             return Step::Retry(Failure::Incomplete);
         }
-        let confirmed = self.confirm_start(start);
+        self.note_start(start);
+        let confirmed = self.source_start();
         if confirmed > local.log_end {
             return Step::Commit(vec![MirrorReport::Missed {
                 start: local.log_end,
@@ -250,24 +258,49 @@ impl PartitionMirror {
         if reports.is_empty() { Step::Append(converted.bytes) } else { Step::Commit(reports) }
     }
 
+    /// Once for each response to a fetch.
+    pub fn on_source_range(&mut self, start: Offset, high_watermark: Offset) {
+        if start <= high_watermark {
+            self.note_start(start);
+        }
+    }
+
     /// The offset below which the mirror deletes its records, because the source has done so.
-    pub fn trim_offset(
-        &mut self,
-        local: &Local<'_>,
-        data: &PartitionData,
-        high_watermark: Offset,
-    ) -> Option<Offset> {
-        let is_following = matches!(self.phase, Phase::Following(_)) && data.error_code == 0;
-        if !is_following || data.log_start_offset > data.high_watermark {
+    ///
+    /// Kafka Streams trims its input once it has written the output. So a trim waits for
+    /// [`MirrorState::trim_end`]. Otherwise a failover could lack both.
+    pub fn trim_offset(&mut self, local: &Local<'_>, now: MonotonicMs) -> Option<Offset> {
+        match self.phase {
+            Phase::Following(_) => {}
+            Phase::Comparing(_) if local.is_space_low => {}
+            _ => return None,
+        }
+        let wanted = self.source_start().min(local.high_watermark);
+        if wanted > local.first_offset && sabotage::is_on(Sabotage::TrimAllRecords) {
+            return Some(local.high_watermark);
+        }
+        self.waiting_trim.take_if(|(start, _)| *start <= local.first_offset);
+        if wanted <= local.first_offset {
             return None;
         }
-        let start = self.confirm_start(Offset(data.log_start_offset)).min(high_watermark);
-        (start > local.first_offset).then_some(start)
+        let (oldest, since) = *self.waiting_trim.get_or_insert((wanted, now));
+        let allowed = if local.is_space_low || sabotage::is_on(Sabotage::TrimBeforeOffsets) {
+            wanted
+        } else if now - since >= TRIM_DELAY_MS_MAX {
+            oldest.max(local.state.trim_end)
+        } else {
+            local.state.trim_end
+        };
+        Some(wanted.min(allowed)).filter(|start| *start > local.first_offset)
+    }
+
+    fn note_start(&mut self, start: Offset) {
+        self.source_starts = [self.source_starts[1], start];
     }
 
     /// No CRC covers the start of the source, and a trim has no undo. So two responses must agree.
-    fn confirm_start(&mut self, start: Offset) -> Offset {
-        start.min(std::mem::replace(&mut self.source_start, start))
+    fn source_start(&self) -> Offset {
+        self.source_starts[0].min(self.source_starts[1])
     }
 
     fn doubt(&mut self, reason: HaltReason, failure: Failure, now: MonotonicMs) -> Step {

@@ -200,6 +200,11 @@ fn print_risks(mirror: &MirrorDescription) {
             "warning: {name}, partitions {indexes}: they are paused, halted or in their first copy, so groups may skip input whose output was there"
         ));
     }
+    if let Some(indexes) = indexes(mirror, MirrorPartition::has_early_trim) {
+        print_note(&format!(
+            "warning: {name}, partitions {indexes}: the source has deleted records after the offsets were copied, so groups may skip them, and their output may be lost"
+        ));
+    }
     let is_doubtful = |partition: &MirrorPartition| {
         partition.state.is_unverified() || partition.health() == MirrorHealth::Halted
     };

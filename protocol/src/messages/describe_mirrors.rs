@@ -61,6 +61,8 @@ message! {
 
     /// How far a partition has got.
     pub struct MirrorProgress, versions 0..=0, flexible 0 {
+        /// The first offset of the mirror.
+        start: Offset = Offset(0), 0..;
         /// The high watermark of the mirror.
         end: Offset = Offset(0), 0..;
         /// The last known high watermark of the source; -1 if this leader has none.
@@ -147,6 +149,13 @@ impl MirrorPartition {
                 _ => MirrorHealth::Following,
             },
         }
+    }
+
+    /// Whether it has followed a trim before this cluster had what the groups had made of those records.
+    #[must_use]
+    pub fn has_early_trim(&self) -> bool {
+        let start = self.progress.as_ref().map_or(self.state.start, |progress| progress.start);
+        start > self.state.trim_end
     }
 
     /// What is wrong and what to do, if it needs an operator.

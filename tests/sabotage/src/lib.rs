@@ -292,6 +292,12 @@ pub enum Sabotage {
     CopyOffsetsEarly,
     /// A copied offset replaces the commit of a client.
     ReplaceOwnOffsets,
+    /// A mirror follows a trim before it has what the groups have made of those records.
+    TrimBeforeOffsets,
+    /// A mirror deletes all its records when its source deletes some.
+    TrimAllRecords,
+    /// No alert names the records that a source has after the cut.
+    IgnoreStrays,
 
     // Budgets of owners.
     /// A dropped charge stays in its budget.

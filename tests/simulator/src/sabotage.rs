@@ -287,6 +287,9 @@ impl Bug {
         in_mirrors("follow a recreated topic", Sabotage::FollowRecreatedTopic, 300),
         in_mirrors("halt without a leader at the source", Sabotage::HaltWithoutLeader, 300),
         in_mirrors("verify only offsets", Sabotage::VerifyOnlyOffsets, 300),
+        in_mirrors("trim before the offsets are copied", Sabotage::TrimBeforeOffsets, 300),
+        in_mirrors("trim more than the source", Sabotage::TrimAllRecords, 300),
+        in_mirrors("ignore records after the cut", Sabotage::IgnoreStrays, 300),
     ];
 
     const fn only_if(self, is_relevant: fn(&Profile) -> bool) -> Self {

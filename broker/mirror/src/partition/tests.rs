@@ -10,6 +10,7 @@ struct Fixture {
     source: MirrorSource,
     state: MirrorState,
     response: MetadataResponse,
+    is_space_low: bool,
 }
 
 impl Fixture {
@@ -35,6 +36,7 @@ impl Fixture {
                 topics: vec![topic],
                 ..Default::default()
             },
+            is_space_low: false,
         }
     }
 
@@ -53,7 +55,9 @@ impl Fixture {
             partition_count: 1,
             leader_epoch: LeaderEpoch(1 << 20),
             first_offset: Offset(0),
+            high_watermark: Offset(9),
             log_end: Offset(10),
+            is_space_low: self.is_space_low,
         };
         input(&mut self.mirror, &local)
     }
@@ -76,9 +80,9 @@ impl Fixture {
         self.input(|mirror, local| mirror.on_fetched(local, &data, Some(&last), &limits))
     }
 
-    fn trim_offset(&mut self, log_start_offset: i64) -> Option<Offset> {
-        let data = PartitionData { log_start_offset, high_watermark: 50, ..Default::default() };
-        self.input(|mirror, local| mirror.trim_offset(local, &data, Offset(9)))
+    fn trim_offset(&mut self, source_start: i64, now_ms: i64) -> Option<i64> {
+        self.mirror.on_source_range(Offset(source_start), Offset(50));
+        self.input(|mirror, local| Some(mirror.trim_offset(local, MonotonicMs(now_ms))?.0))
     }
 }
 
@@ -89,18 +93,42 @@ fn halt(step: Step) -> Option<HaltReason> {
 #[test]
 fn nothing_is_copied_or_trimmed_before_all_checks() {
     let mut fixture = Fixture::new();
+    fixture.state.trim_end = Offset(50);
     assert_eq!(fixture.metadata(0), Step::Continue);
     assert_eq!(fixture.fetched(batches("10:c")), Step::Continue);
     assert_eq!(fixture.positions(3, 10, 0), Step::Continue);
     assert_eq!(fixture.input(|mirror, local| mirror.fetch_offset(local)), Some(Offset(9)));
     assert_eq!(fixture.fetched(Bytes::new()), Step::Continue);
-    assert_eq!(fixture.trim_offset(5), None);
+    assert_eq!([5, 5].map(|start| fixture.trim_offset(start, 0)), [None, None]);
     let Step::Append(bytes) = fixture.fetched(batches("8:a,b 10:c")) else { panic!() };
     assert_eq!(print(bytes), "10:c");
     assert_eq!(
-        [5, 0, 51, 51, 5, 20, 20].map(|start| fixture.trim_offset(start)),
-        [None, None, None, None, None, Some(Offset(5)), Some(Offset(9))]
+        [0, 51, 51, 5, 20, 20].map(|start| fixture.trim_offset(start, 0)),
+        [None, None, None, None, Some(5), Some(9)]
     );
+}
+
+#[test]
+fn a_trim_waits_for_the_offsets_of_groups_but_not_without_end() {
+    let mut fixture = Fixture::comparing();
+    fixture.fetched(batches("8:a,b"));
+    assert_eq!([5, 5, 7].map(|start| fixture.trim_offset(start, 0)), [None; 3]);
+    fixture.state.trim_end = Offset(3);
+    assert_eq!(fixture.trim_offset(7, TRIM_DELAY_MS_MAX - 1), Some(3));
+    assert_eq!(fixture.trim_offset(7, TRIM_DELAY_MS_MAX), Some(5));
+}
+
+#[test]
+fn a_full_disk_follows_trims_without_a_fetch() {
+    let mut fixture = Fixture::new();
+    fixture.is_space_low = true;
+    for _ in 0..2 {
+        fixture.mirror.reset();
+        fixture.metadata(0);
+        fixture.positions(3, 10, 6);
+    }
+    let start = fixture.input(|mirror, local| mirror.trim_offset(local, MonotonicMs(0)));
+    assert_eq!(start, Some(Offset(6)));
 }
 
 #[test]

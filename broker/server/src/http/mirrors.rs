@@ -144,7 +144,7 @@ mod tests {
         let state = MirrorState { start: Offset(3), ..MirrorState::default() };
         let led = |source_end, lag_ms| {
             let source_end = Offset(source_end);
-            Some(MirrorProgress { end: Offset(10), source_end, lag_ms, failure: None })
+            Some(MirrorProgress { end: Offset(10), source_end, lag_ms, ..Default::default() })
         };
         let progress = [led(15, 1_500), led(12, 200), led(-1, -1), None];
         let mirror = MirrorDescription {

@@ -93,12 +93,15 @@ impl Led {
             partition_count: self.partition_count,
             leader_epoch: self.epoch,
             first_offset: self.handle.first_offset(),
+            high_watermark: self.handle.high_watermark(),
             log_end: self.handle.log_end(),
+            is_space_low: self.broker.vitals.is_space_low(),
         };
         input(&mut self.mirror, &local)
     }
 
-    pub(super) fn on_source_end(&mut self, end: Offset) {
+    pub(super) fn on_source_range(&mut self, start: Offset, end: Offset) {
+        self.mirror.on_source_range(start, end);
         let own_end = self.handle.high_watermark();
         self.with_status(|status| status.lag.on_source_end(end, own_end, clock::monotonic()));
     }

@@ -114,6 +114,7 @@ impl Mirrors {
         let now = clock::monotonic();
         let failure = status.failure.or(status.unchecked);
         MirrorProgress {
+            start: handle.first_offset(),
             end,
             source_end: status.lag.source_end().unwrap_or(Offset(-1)),
             lag_ms: status.lag.complete_at(end).map_or(-1, |at| now - at),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use varve_client::{OffsetSpec, TopicPartition};
 use varve_metadata::{MetadataImage, TopicImage};
-use varve_mirror::{Awaited, Failure, GroupFilter, GroupOffsets, Source, Wait};
+use varve_mirror::{Awaited, Failure, GroupFilter, GroupOffsets, LocatedTopic, Source, Wait};
 use varve_net::peers::PrivateLink;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
@@ -98,6 +98,11 @@ impl OffsetRound<'_> {
         if Self::is_idle(&image, self.name) {
             return Ok(Outcome::default());
         }
+        // The groups have passed these records before their offsets are read.
+        let source_starts = match self.scope {
+            Scope::All => self.read_source_starts(&image).await?,
+            Scope::Groups(_) | Scope::Promotion { .. } => BTreeMap::new(),
+        };
         let sources = mirrors(&image, self.name).filter_map(|topic| topic.source.as_deref());
         let groups = match self.scope {
             Scope::All => self.source.groups(&GroupFilter::new(sources)?, &[], false).await?,
@@ -137,7 +142,25 @@ impl OffsetRound<'_> {
             groups.into_iter().filter_map(|group| limits.apply(group, &mut outcome)).collect();
         let request = CopyOffsetsRequest { read_at, complete_topics, groups: Vec::new() };
         self.store(&request, copies, &mut peers, &mut outcome).await?;
+        if outcome.failures.is_empty() {
+            let trims = source_starts.iter().filter_map(|(name, start)| limits.trim(name, *start));
+            commit_edits(self.broker, trims.collect()).await?;
+        }
         Ok(outcome)
+    }
+
+    async fn read_source_starts(
+        &self,
+        image: &MetadataImage,
+    ) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
+        let topics: Vec<_> = image.mirrors_of(self.name).collect();
+        let names: Vec<_> = topics.iter().map(|(topic, _)| &*topic.name).collect();
+        let located = self.source.locate(&names).await?;
+        let mut wanted = Vec::new();
+        for (topic, source) in topics {
+            wanted.extend(located.followed(source).into_iter().flat_map(|found| led(topic, found)));
+        }
+        self.source.offsets(wanted.into_iter(), OffsetSpec::Earliest).await
     }
 
     async fn read_source_ends(&self, image: &MetadataImage) -> Result<SourceEnds, Failure> {
@@ -157,12 +180,7 @@ impl OffsetRound<'_> {
                 )));
             }
             ids.insert(source.topic.clone(), topic.id);
-            let led = topic.mirror_states().zip(&found.leaders).filter(|((_, state), leader)| {
-                (state.is_following() || state.is_awaited) && leader.broker >= 0
-            });
-            wanted.extend(
-                led.map(|((name, _), _)| TopicPartition::new(&*topic.name, name.partition.0)),
-            );
+            wanted.extend(led(topic, found));
         }
         let ends = self.source.offsets(wanted.into_iter(), OffsetSpec::Latest).await?;
         Ok(SourceEnds { ids, ends, requested_rounds })
@@ -329,6 +347,14 @@ fn mirrors<'a>(image: &'a MetadataImage, name: &'a str) -> impl Iterator<Item = 
     taking.map(|(topic, _)| &**topic)
 }
 
+/// The partitions that matter to a round, and have a leader at the source.
+fn led(topic: &TopicImage, found: &LocatedTopic) -> impl Iterator<Item = TopicPartition> {
+    let led = topic.mirror_states().zip(&found.leaders).filter(|((_, state), leader)| {
+        (state.is_following() || state.is_awaited) && leader.broker >= 0
+    });
+    led.map(|((name, _), _)| TopicPartition::new(&*topic.name, name.partition.0))
+}
+
 /// No copied offset is beyond the records that its partition has of the source.
 struct Limits<'a> {
     /// Whether the coordinators remove the copies that a group lacks.
@@ -394,6 +420,15 @@ impl Limits<'_> {
             is_share,
             offsets: copies,
         })
+    }
+
+    /// Lets a partition follow the trims of its source up to `start`, unless it may already.
+    fn trim(&self, name: &TopicPartition, start: Offset) -> Option<MirrorEdit> {
+        let (topic_id, own_end, _) = self.end_of(name)?;
+        let partition = PartitionIndex(name.partition);
+        let state = self.image.partition(&TopicIdPartition { topic_id, partition })?.mirror?;
+        let end = start.min(own_end);
+        (end > state.trim_end).then_some(MirrorEdit::AllowTrim { topic_id, partition, end })
     }
 
     /// Also returns whether the partition has all that it can get.

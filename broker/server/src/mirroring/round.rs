@@ -106,7 +106,11 @@ impl<'a> Round<'a> {
         let (source, generation) = self.following.source().await?;
         let link = self.take_link(&source, broker, generation).await?;
         self.check(&link).await?;
-        self.fetch(&link, group_count).await?;
+        let fetched = self.fetch(&link, group_count).await;
+        for led in &mut self.partitions {
+            self.following.trim(led).await;
+        }
+        fetched?;
         self.link = Some((link, generation));
         Ok(())
     }
@@ -222,11 +226,9 @@ impl<'a> Round<'a> {
             })
             .await;
         let mut has_progress = false;
-        for (index, (data, _), has_appended) in performed {
-            let led = &mut self.partitions[index];
-            led.on_success();
+        for (index, has_appended) in performed {
+            self.partitions[index].on_success();
             has_progress |= has_appended;
-            self.following.trim(led, &data).await;
         }
         self.partitions.sort_by_key(|led| served.contains(&led.handle.partition()));
         if !has_progress {
@@ -267,13 +269,13 @@ impl<'a> Round<'a> {
         (due, FetchLimits { wait, bytes_max: 0, partition_bytes_max, is_read_committed: false })
     }
 
-    /// Gives partitions their inputs, and performs the steps. Returns the inputs that have not
+    /// Gives partitions their inputs, and performs the steps. Returns the partitions that have not
     /// failed, and whether each has appended batches.
     async fn perform<I>(
         &mut self,
         inputs: Vec<(usize, I)>,
         step: impl Fn(&mut Led, &I) -> Step,
-    ) -> Vec<(usize, I, bool)> {
+    ) -> Vec<(usize, bool)> {
         let mut steps: Vec<_> =
             inputs.iter().map(|(index, input)| step(&mut self.partitions[*index], input)).collect();
         let mut edits = Vec::new();
@@ -317,7 +319,7 @@ impl<'a> Round<'a> {
         });
         let appended = join_all(appends).await;
         let mut performed = Vec::with_capacity(inputs.len());
-        for (((index, input), step), appended) in inputs.into_iter().zip(steps).zip(appended) {
+        for (((index, _), step), appended) in inputs.into_iter().zip(steps).zip(appended) {
             let led = &mut self.partitions[index];
             match (step, appended) {
                 (_, Err(error)) => {
@@ -334,7 +336,7 @@ impl<'a> Round<'a> {
                         led.awaited_end = former_end;
                         led.appended_at = clock::monotonic();
                     }
-                    performed.push((index, input, former_end.is_some()));
+                    performed.push((index, former_end.is_some()));
                 }
             }
         }
@@ -361,7 +363,7 @@ impl Following {
         if data.error_code != ErrorCode::None.code() {
             return None;
         }
-        led.on_source_end(Offset(data.high_watermark));
+        led.on_source_range(Offset(data.log_start_offset), Offset(data.high_watermark));
         let name = led.handle.partition();
         if let Some(topic) =
             self.topics.lock().get_mut(&name.topic_id).filter(|topic| topic.bytes_per_second > 0)
@@ -379,14 +381,10 @@ impl Following {
         last
     }
 
-    /// After a failure, the next response repeats the trim.
-    async fn trim(&self, led: &mut Led, data: &PartitionData) {
-        let high_watermark = led.handle.high_watermark();
-        let Some(start) =
-            led.input(|mirror, local| mirror.trim_offset(local, data, high_watermark))
-        else {
-            return;
-        };
+    /// After a failure, the next round repeats the trim.
+    async fn trim(&self, led: &mut Led) {
+        let now = clock::monotonic();
+        let Some(start) = led.input(|mirror, local| mirror.trim_offset(local, now)) else { return };
         let committed =
             tokio::time::timeout(COMMIT_TIMEOUT, commit_start(&self.broker, &led.handle, start));
         if committed.await == Ok(Ok(())) {

@@ -10,6 +10,7 @@ use varve_protocol::messages::alter_mirrors::MirrorEdit;
 use varve_protocol::messages::describe_mirrors::MirrorDescription;
 use varve_protocol::mirror::{MirrorCut, Promotion};
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::edits::commit_edits;
 use crate::broker::Broker;
@@ -130,7 +131,8 @@ impl Watch {
                 Ok(None)
             }
             (Scan::Found(start), Some(cut)) => {
-                Ok((end > cut.stray_end).then(|| MirrorEdit::Strays {
+                let is_new = end > cut.stray_end && !sabotage::is_on(Sabotage::IgnoreStrays);
+                Ok(is_new.then(|| MirrorEdit::Strays {
                     topic_id: id.topic_id,
                     partition: id.partition,
                     start,

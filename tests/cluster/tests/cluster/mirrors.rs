@@ -346,7 +346,7 @@ fn trims_are_followed_and_missed_records_are_reported() {
         let state = sites.check_equal(false).await.state;
         assert_eq!((state.missed_start.0, state.start.0), (2, 2));
         sites.trim(5).await;
-        sleep(2 * SECOND).await;
+        sleep(7 * SECOND).await;
         assert_eq!(offset(&sites.admin, OffsetSpec::Earliest).await, 5);
 
         sites.order(MirrorAction::Pause).await;
@@ -357,6 +357,7 @@ fn trims_are_followed_and_missed_records_are_reported() {
         sites.order(MirrorAction::Resume).await;
         let state = sites.check_equal(false).await.state;
         assert_eq!((state.missed_start.0, state.start.0), (10, 15));
+        sites.wait_for("the offsets", |partitions| !partitions[0].has_early_trim()).await;
         sites.target.settled().await.unwrap();
         sites.target.crash(sites.target.leader_of("orders", 0).unwrap());
         assert_eq!(sites.values(5).await, ["15", "16", "17", "18", "19"]);

@@ -77,11 +77,18 @@ impl Run {
         commit_early(&self.west, EARLY_OFFSET).await;
     }
 
-    async fn trim(&self) {
+    /// Like Kafka Streams, it first writes the output of the last record that it deletes.
+    pub(super) async fn trim(&self) {
         let Some(log) = self.east.log(TRIMMED) else { return };
         let offset = self.pick(&[log.end / 2, log.end]);
+        if let Some(last) = log.entries.iter().rfind(|entry| entry.offset < offset) {
+            let output = Write { copy_of: Some(last.number), ..Write::new(SiteId::East, OUTPUT) };
+            self.write_some(output).await;
+            self.model.borrow_mut().trimmed_inputs.push(*last);
+        }
         tracing::info!(offset, "RUN trims");
-        self.model.borrow_mut().trim = offset;
+        let highest = self.model.borrow().trim.max(offset);
+        self.model.borrow_mut().trim = highest;
         let trims = [(TopicPartition::new(TRIMMED.0, TRIMMED.1), offset)];
         retry("trim", async || self.east.admin().delete_records(&trims).await?.remove(0).1).await;
     }

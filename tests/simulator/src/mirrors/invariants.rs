@@ -15,7 +15,7 @@ use super::link::LinkFault;
 use super::log::{Entry, Log};
 use super::model::{
     COMPACTED, Damage, End, FRAGILE, History, INPUT, Model, OUTPUT, PARTITIONS, Partition, TOPICS,
-    TRIMMED,
+    TRIMMED, Write,
 };
 use super::site::Site;
 use super::{Run, SECOND, beside, retry};
@@ -75,9 +75,10 @@ fn check_mirror(model: &Model, site: &Site, partition: Partition) -> CheckResult
             cut_separates_sites(model, partition, &log)?;
         }
         is_prefix(model, partition, &log)?;
+        keeps_untrimmed_records(model, partition, &log)?;
         state.halt.map_or(Ok(()), |halt| halt_has_reason(model, partition, halt))?;
         if !state.is_unverified() && state.halt.is_none() && !model.doubtful.contains(&partition) {
-            shows_no_aborted_record(model, &log)?;
+            shows_no_aborted_record(model, &log, state.gaps_end.0)?;
         }
         state.cut_offset().map_or(Ok(()), |cut| no_transaction_stays_open(&log, cut.0))
     };
@@ -89,7 +90,7 @@ fn check_mirror(model: &Model, site: &Site, partition: Partition) -> CheckResult
 
 /// Invariant 1.
 fn is_prefix(model: &Model, partition: Partition, log: &Log) -> CheckResult {
-    let has_any = |history| log.entries.iter().any(|it| model.writes[it.number].history == history);
+    let has_any = |history| log.entries.iter().any(|entry| model.writes[entry.number].history == history);
     if has_any(History::Lost) && has_any(History::AfterLoss) {
         return violated(PREFIX, "it has records of two histories".to_owned());
     }
@@ -126,9 +127,21 @@ fn replicas_agree(site: &Site, partition: Partition) -> CheckResult {
     }
 }
 
-/// Invariant 2.
-fn shows_no_aborted_record(model: &Model, log: &Log) -> CheckResult {
-    let aborted = log.visible().find(|entry| model.writes[entry.number].end == End::Aborted);
+/// Invariant 2. It does not cover a record before a gap, if a later one has replaced its key. The source
+/// then has the same log as if it had committed that record.
+fn shows_no_aborted_record(model: &Model, log: &Log, gaps_end: i64) -> CheckResult {
+    let is_replaced = |entry: &Entry| {
+        let Write { partition, key, .. } = model.writes[entry.number];
+        let mut later = model.writes.iter().filter(|write| {
+            (write.partition, write.key) == (partition, key)
+                && write.offset.is_none_or(|offset| offset > entry.offset)
+        });
+        partition == COMPACTED && later.any(|write| write.end != End::Aborted)
+    };
+    let aborted = log.visible().find(|entry| {
+        model.writes[entry.number].end == End::Aborted
+            && !(entry.offset < gaps_end && is_replaced(entry))
+    });
     aborted.map_or(Ok(()), |entry| violated(CLEANUP, format!("{entry:?} is aborted")))
 }
 
@@ -144,7 +157,7 @@ fn shows_no_deleted_key(run: &Run, site: &Site) -> CheckResult {
 
 /// Whether each key has the last value that was committed within the log.
 fn has_last_values(model: &Model, log: &Log) -> CheckResult {
-    let shown: BTreeMap<_, _> = log.visible().map(|it| (model.writes[it.number].key, it)).collect();
+    let shown: BTreeMap<_, _> = log.visible().map(|entry| (model.writes[entry.number].key, entry)).collect();
     for (_, offset, write) in model.acknowledged() {
         let is_due = write.partition == COMPACTED
             && write.end == End::Committed
@@ -152,11 +165,11 @@ fn has_last_values(model: &Model, log: &Log) -> CheckResult {
             && offset < log.last_stable;
         let may_be_deleted = || {
             let tombstones =
-                model.writes.iter().filter(|it| it.is_tombstone && it.key == write.key);
+                model.writes.iter().filter(|other| other.is_tombstone && other.key == write.key);
             let mut tombstones = tombstones.filter(|tombstone| tombstone.end != End::Aborted);
             tombstones.any(|tombstone| tombstone.offset.is_none_or(|at| at >= offset))
         };
-        let entry = shown.get(&write.key).filter(|it| !model.writes[it.number].is_tombstone);
+        let entry = shown.get(&write.key).filter(|entry| !model.writes[entry.number].is_tombstone);
         if is_due && entry.map_or_else(|| !may_be_deleted(), |entry| entry.offset < offset) {
             return violated(CLEANUP, format!("the key of {write:?} has {entry:?}"));
         }
@@ -175,7 +188,7 @@ pub(super) async fn alerts_name_strays(run: &Run) -> CheckResult {
             let named = run.west.mirror(partition).and_then(|state| state.cut?.strays());
             let named = named.unwrap_or_default();
             let mut strays =
-                log.entries.iter().filter(|it| it.offset >= cut && it.number < known_count);
+                log.entries.iter().filter(|entry| entry.offset >= cut && entry.number < known_count);
             if let Some(stray) = strays.find(|stray| !named.contains(&Offset(stray.offset))) {
                 return violated(NO_LOSS, format!("{partition:?} has {stray:?}; alert: {named:?}"));
             }
@@ -234,7 +247,7 @@ fn nothing_is_skipped(run: &Run, owner: &Site) -> CheckResult {
     let model = run.model.borrow();
     let input = leader_log(owner, INPUT)?;
     let output = leader_log(owner, OUTPUT)?;
-    if let Some(entry) = input.entries.iter().find(|it| !model.consumed.contains(&it.number)) {
+    if let Some(entry) = input.entries.iter().find(|entry| !model.consumed.contains(&entry.number)) {
         return violated(NO_SKIP, format!("the running consumer lacks {entry:?}"));
     }
     match first_without_output(&model, &input, &output) {
@@ -273,6 +286,31 @@ pub(super) async fn passed_input_has_output(run: &Run) -> CheckResult {
     }
 }
 
+/// Invariant 7. The failover warns about records that the source has deleted before they were copied.
+pub(super) async fn trimmed_input_has_output(run: &Run) -> CheckResult {
+    let read = async || run.west.log(TRIMMED).zip(run.west.log(OUTPUT)).ok_or("no leader");
+    let (input, output) = retry("read", read).await;
+    let model = run.model.borrow();
+    let state = run.west.mirror(TRIMMED).expect("it has failed over");
+    let copied = copied_inputs(&model, &output);
+    let is_lost = |entry: &&Entry| {
+        (state.start.0..input.start).contains(&entry.offset) && !copied.contains(&entry.number)
+    };
+    match model.trimmed_inputs.iter().find(is_lost).filter(|_| !model.may_lack_output) {
+        Some(entry) => violated(HAS_OUTPUT, format!("{entry:?} is trimmed")),
+        None => Ok(()),
+    }
+}
+
+/// Invariant 8.
+fn keeps_untrimmed_records(model: &Model, partition: Partition, log: &Log) -> CheckResult {
+    let trim = if partition == TRIMMED { model.trim } else { 0 };
+    match log.start > trim && partition != COMPACTED {
+        true => violated(NO_HARM, format!("{partition:?} starts at {}", log.start)),
+        false => Ok(()),
+    }
+}
+
 /// Invariant 8.
 pub(super) async fn source_harms_nothing(run: &Run) -> CheckResult {
     let west = &run.west;
@@ -280,10 +318,9 @@ pub(super) async fn source_harms_nothing(run: &Run) -> CheckResult {
     if let Some(topic) = TOPICS.iter().find(|topic| image.topic(topic).is_none()) {
         return violated(NO_HARM, format!("{topic} is deleted"));
     }
-    for partition in PARTITIONS.into_iter().filter(|partition| *partition != COMPACTED) {
-        let trim = if partition == TRIMMED { run.model.borrow().trim } else { 0 };
-        if let Some(log) = west.log(partition).filter(|log| log.start > trim) {
-            return violated(NO_HARM, format!("{partition:?} starts at {}", log.start));
+    for partition in PARTITIONS {
+        if let Some(log) = west.log(partition) {
+            keeps_untrimmed_records(&run.model.borrow(), partition, &log)?;
         }
     }
     west.link.disturb(LinkFault::Stall, None);
@@ -342,7 +379,7 @@ fn has_all(site: &Site, source: &Site, partition: Partition) -> Option<bool> {
 /// Whether a mirror lacks a tombstone or a marker.
 fn is_wrong(model: &Model, log: &Log) -> bool {
     log.last_stable < log.end
-        || shows_no_aborted_record(model, log).and(has_last_values(model, log)).is_err()
+        || shows_no_aborted_record(model, log, 0).and(has_last_values(model, log)).is_err()
 }
 
 /// Invariant 9. Losses at the source and records after a cut are the planted differences.
@@ -375,8 +412,13 @@ fn leader_log(site: &Site, partition: Partition) -> Result<Log, Violation> {
 }
 
 fn first_without_output<'a>(model: &Model, input: &'a Log, output: &Log) -> Option<&'a Entry> {
-    let copied: BTreeSet<_> = output.visible().map(|it| model.writes[it.number].copy_of).collect();
-    input.visible().find(|entry| !copied.contains(&Some(entry.number)))
+    let copied = copied_inputs(model, output);
+    input.visible().find(|entry| !copied.contains(&entry.number))
+}
+
+/// The numbers of the writes that have their output in this log.
+fn copied_inputs(model: &Model, output: &Log) -> BTreeSet<usize> {
+    output.visible().filter_map(|entry| model.writes[entry.number].copy_of).collect()
 }
 
 /// Of [`INPUT`]. 0 if the group has none.

@@ -7,6 +7,8 @@ use varve_protocol::records::{Batches, ControlRecordType, DecompressLimits, Head
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
 use varve_test::{BrokerId, TestCluster};
 
+use super::model::Partition;
+
 #[derive(Debug)]
 pub(super) struct Log {
     /// Whether it is a leader that knows its high watermark.
@@ -32,7 +34,7 @@ impl Log {
     pub(super) fn read(
         cluster: &TestCluster,
         broker: BrokerId,
-        (topic, index): (&str, i32),
+        (topic, index): Partition,
     ) -> Option<Self> {
         let topic_id = cluster.newest_image()?.topic_id(topic)?;
         let name = TopicIdPartition { topic_id, partition: PartitionIndex(index) };

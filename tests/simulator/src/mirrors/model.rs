@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use varve_client::ProducerRecord;
 use varve_protocol::vocabulary::LeaderEpoch;
 
+use super::log::Entry;
+
 pub(super) type Partition = (&'static str, i32);
 
 /// A group copies this partition to [`OUTPUT`], and a consumer reads it.
@@ -36,6 +38,8 @@ pub(super) struct Model {
     pub(super) cuts: BTreeMap<Partition, BTreeMap<LeaderEpoch, i64>>,
     /// The source was asked to delete the records of [`TRIMMED`] below this offset.
     pub(super) trim: i64,
+    /// Records of [`TRIMMED`] whose output was acknowledged before their trim.
+    pub(super) trimmed_inputs: Vec<Entry>,
     pub(super) damage: Option<Damage>,
     /// Whether each promotion has fenced its source.
     pub(super) is_fenced: bool,
@@ -59,7 +63,7 @@ pub(super) struct Write {
     pub(super) partition: Partition,
     pub(super) key: u8,
     pub(super) is_tombstone: bool,
-    /// The write of [`INPUT`] that it is the output of.
+    /// The write that it is the output of.
     pub(super) copy_of: Option<usize>,
     /// Set once it is acknowledged.
     pub(super) offset: Option<i64>,

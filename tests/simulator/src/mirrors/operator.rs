@@ -109,6 +109,8 @@ impl Run {
         if self.one_in(3) {
             // The output stays behind for longer than a round of offsets takes.
             order(&self.west, &output_rate(1)).await;
+            self.pause(0..=3_000).await;
+            self.trim().await;
             self.pause(5_000..=8_000).await;
         }
         let _exclusive = self.east.machines.lock().await;
@@ -126,7 +128,8 @@ impl Run {
         self.command("fail over", command).await;
         self.wait_for_cuts(&self.west).await;
         repair_machines(&self.east);
-        invariants::passed_input_has_output(self).await
+        invariants::passed_input_has_output(self).await?;
+        invariants::trimmed_input_has_output(self).await
     }
 
     /// East has renamed its topics on return.

@@ -74,7 +74,7 @@ impl Site {
     }
 
     /// The log of the leader, if it runs and knows its high watermark.
-    pub(super) fn log(&self, (topic, index): (&str, i32)) -> Option<Log> {
+    pub(super) fn log(&self, (topic, index): Partition) -> Option<Log> {
         let leader = self.cluster.leader_of(topic, index)?;
         Log::read(&self.cluster, leader, (topic, index)).filter(|log| log.is_current)
     }

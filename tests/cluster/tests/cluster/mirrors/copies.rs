@@ -65,6 +65,29 @@ fn an_emptied_partition_ends_at_the_offset_of_its_group() {
     });
 }
 
+/// Kafka Streams trims its input once it has committed. An open transaction stands for output that lags.
+#[test]
+fn a_trim_waits_for_the_offsets_of_groups() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..10).await;
+        sites.order(MirrorAction::Start).await;
+        sites.check_equal(false).await;
+        let producer = sites.client.producer().transactional_id("output").build().await.unwrap();
+        let transaction = producer.begin().await.unwrap();
+        transaction.send(ProducerRecord::new("orders", "output")).await.unwrap();
+        commit(&sites.client.admin(), 8).await;
+        sites.trim(8).await;
+        sleep(ROUNDS).await;
+        assert_eq!(committed(&sites.admin).await, None);
+        assert_eq!(offset(&sites.admin, OffsetSpec::Earliest).await, 0);
+        transaction.commit().await.unwrap();
+        sleep(ROUNDS).await;
+        assert_eq!(committed(&sites.admin).await, Some(8));
+        assert_eq!(offset(&sites.admin, OffsetSpec::Earliest).await, 8);
+        assert!(!sites.check_equal(false).await.has_early_trim());
+    });
+}
+
 #[test]
 fn a_share_group_continues_at_its_start_offset() {
     with_sites(&[], async |sites| {
@@ -96,7 +119,7 @@ fn a_rule_takes_future_topics_until_it_is_removed() {
         }
         sites.producer.send(ProducerRecord::new("orders-eu", "first")).await.unwrap();
         sites
-            .wait_for("the record", |all| all[0].progress.as_ref().is_some_and(|it| it.end.0 == 1))
+            .wait_for("the record", |all| all[0].progress.as_ref().is_some_and(|progress| progress.end.0 == 1))
             .await;
 
         let removed = sites.admin.manage_mirrors(None, &rule(MirrorAction::RemoveRules)).await;
