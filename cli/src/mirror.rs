@@ -11,12 +11,12 @@ use varve_client::describe_mirrors::MirrorDescription;
 use varve_client::manage_mirrors::{
     FROM_END, FROM_START, ManageMirrorsRequest, MirrorAction, MirrorFinding, TOPICS_MAX,
 };
-use varve_client::mirror::MirrorOptions;
+use varve_client::mirror::{ALL_GROUPS, MirrorOptions, MirrorSource};
 use varve_client::{Admin, ClientConfig};
 use varve_config::{ByteSize, MirrorConfig};
 use varve_inspect::timestamp;
 use varve_inspect::units::plural;
-use varve_mirror::{Source, SourceSettings};
+use varve_mirror::{Source, SourceSettings, find_reading_group};
 
 use crate::clock;
 use crate::connection::ConnectionArgs;
@@ -47,10 +47,13 @@ pub(crate) enum MirrorCommand {
         #[arg(value_name = "TOPIC", required = true)]
         topics: Vec<String>,
     },
-    /// Continue after a pause or a halt, or change the rate limit
+    /// Continue after a pause or a halt, or change the rate limit or the groups
     Resume {
         #[arg(value_name = "TOPIC", required = true)]
         topics: Vec<String>,
+        /// From now on, copy the offsets of the groups whose whole names match; '' is none
+        #[arg(long, value_name = "REGEX")]
+        groups: Option<String>,
         #[command(flatten)]
         rate: RateArgs,
     },
@@ -104,7 +107,7 @@ pub(crate) struct StartArgs {
     #[arg(short, long)]
     regex: bool,
     /// Copy the offsets of the groups whose whole names match; '' is none
-    #[arg(long, default_value = ".*", value_name = "REGEX")]
+    #[arg(long, default_value = ALL_GROUPS, value_name = "REGEX")]
     groups: String,
     /// Also copy the ACLs of these topics, and those of all groups and transactional IDs
     #[arg(long)]
@@ -137,6 +140,9 @@ pub(crate) struct Selection {
     /// All mirrors to which the command applies
     #[arg(long, conflicts_with = "topics")]
     all: bool,
+    /// With --all: only the mirrors of this source
+    #[arg(long, value_name = "NAME", requires = "all", conflicts_with = "topics")]
+    source: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -188,9 +194,10 @@ pub(crate) async fn run(
         MirrorCommand::Pause { topics } => {
             change(&admin, &request(MirrorAction::Pause, topics), "is paused").await
         }
-        MirrorCommand::Resume { topics, rate } => {
+        MirrorCommand::Resume { topics, groups, rate } => {
             let request = ManageMirrorsRequest {
                 bytes_per_second_max: rate.rate,
+                group_pattern: groups.clone(),
                 ..request(MirrorAction::Resume, topics)
             };
             change(&admin, &request, "is resumed").await
@@ -272,6 +279,8 @@ impl Selection {
     ) -> Result<Vec<MirrorDescription>, CliError> {
         let mut mirrors = status::describe(admin, &self.topics).await?.mirrors;
         mirrors.retain(|mirror| !self.all || is_wanted(mirror));
+        mirrors
+            .retain(|mirror| self.source.as_ref().is_none_or(|name| *name == mirror.source.name));
         match mirrors.is_empty() {
             true => Err(CliError::failed("the command applies to no mirror")
                 .help("varve mirror status lists them")),
@@ -283,15 +292,7 @@ impl Selection {
 impl SourceLogin {
     /// Connects to the one source of these mirrors.
     async fn connect(&self, mirrors: &[MirrorDescription]) -> Result<Source, CliError> {
-        let first = &mirrors.first().expect("a selection is not empty").source;
-        if let Some(other) =
-            mirrors.iter().find(|other| other.source.cluster_id != first.cluster_id)
-        {
-            return Err(CliError::usage(format!(
-                "{} and {} have different sources; name the topics of one",
-                first.topic, other.name
-            )));
-        }
+        let first = one_source(mirrors)?;
         let default =
             MirrorConfig::default().sources_dir.join(format!("{}.properties", first.name));
         let file = self.source_config.as_deref().unwrap_or(&default);
@@ -312,6 +313,20 @@ impl SourceLogin {
             )));
         }
         Ok(source)
+    }
+}
+
+/// A command that ends mirrors must not take those of a second cluster by mistake.
+fn one_source(mirrors: &[MirrorDescription]) -> Result<&MirrorSource, CliError> {
+    let first = &mirrors.first().expect("a selection is not empty").source;
+    let mut sources = mirrors.iter().map(|mirror| &mirror.source);
+    match sources.find(|other| other.cluster_id != first.cluster_id) {
+        Some(other) => Err(CliError::usage(format!(
+            "{} follows {}, but {} follows {}",
+            first.topic, first.name, other.topic, other.name
+        ))
+        .help("name the topics of one source, or use --all --source NAME")),
+        None => Ok(first),
     }
 }
 
@@ -355,8 +370,19 @@ async fn resync(admin: &Admin, mut request: ManageMirrorsRequest) -> Result<Vec<
         ))
         .help("after varve mirror promote, name the topics"));
     }
+    check_unread(admin, &request.topics).await?;
     check_and_change(admin, &request, "follows its source").await?;
     Ok(request.topics)
+}
+
+/// A member that keeps its position would skip the first records of the other site.
+async fn check_unread(admin: &Admin, topics: &[String]) -> Result<(), CliError> {
+    match find_reading_group(admin, topics).await? {
+        Some(reading) => Err(CliError::failed(reading).help(
+            "stop its members in this cluster, and repeat the command; they would skip records",
+        )),
+        None => Ok(()),
+    }
 }
 
 async fn check_and_change(

@@ -6,6 +6,8 @@ use std::ops::Range;
 use crate::codec::{coded, message, variants};
 use crate::vocabulary::{LeaderEpoch, Offset, TopicId};
 
+/// The default of [`MirrorOptions::groups`].
+pub const ALL_GROUPS: &str = ".*";
 /// The settings of a topic that decide which records compaction removes.
 pub const CLEANUP_SETTINGS: [&str; 4] =
     ["cleanup.policy", "delete.retention.ms", "max.compaction.lag.ms", "min.compaction.lag.ms"];
@@ -40,7 +42,7 @@ message! {
         topic: String = String::new(), 0..;
         /// Zero if the source has no topic IDs, like Kafka before 2.8.
         topic_id: TopicId = TopicId::ZERO, 0..;
-        /// Only the rate limit can change.
+        /// Only the rate limit and the groups can change.
         options: MirrorOptions = MirrorOptions::default(), 0..;
         /// Invariant: set exactly if the states of the partitions have a cut.
         promotion: Option<Promotion> = None, 0..;
@@ -52,7 +54,7 @@ message! {
         /// The limit for all partitions together. 0 is no limit.
         bytes_per_second_max: u64 = 0, 0..;
         /// A regular expression for the whole names of the groups whose offsets are copied.
-        groups: String = ".*".to_owned(), 0..;
+        groups: String = ALL_GROUPS.to_owned(), 0..;
         /// Whether the ACLs of the topic are copied, and all those of groups and transactional IDs.
         copies_acls: bool = false, 0..;
     }

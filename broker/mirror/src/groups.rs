@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use regex::{Regex, RegexBuilder};
 use varve_client::{AdminError, CommittedOffset, GroupListing, OffsetSpec, TopicPartition};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::mirror::{MirrorSource, Promotion};
+use varve_protocol::mirror::{ALL_GROUPS, MirrorSource, Promotion};
 
 use crate::source::{Failure, Source};
 
@@ -101,6 +101,26 @@ impl GroupFilter {
         Ok(filter)
     }
 
+    /// Takes the offsets of all groups for the same topics.
+    #[must_use]
+    pub(crate) fn for_all_groups(&self) -> Self {
+        let topics = self.patterns.values().flat_map(|(_, topics)| topics).cloned().collect();
+        let all = compile_pattern(ALL_GROUPS).expect("it is valid");
+        Self { patterns: BTreeMap::from([(ALL_GROUPS.to_owned(), (all, topics))]), only: None }
+    }
+
+    /// Whether it takes all offsets of its topics.
+    pub(crate) fn takes_all_groups(&self) -> bool {
+        self.patterns.keys().all(|pattern| pattern == ALL_GROUPS)
+    }
+
+    /// A topic of which the group has offsets that this filter does not take.
+    pub(crate) fn left_out_topic<'g>(&self, group: &'g GroupOffsets) -> Option<&'g str> {
+        let taken = self.topics_of(&group.id);
+        let mut topics = group.offsets.iter().flatten().map(|(at, _)| &*at.topic);
+        topics.find(|topic| !taken.iter().any(|taken| taken.contains(*topic)))
+    }
+
     /// Leaves out all other groups.
     #[must_use]
     pub fn only(self, groups: &[String]) -> Self {
@@ -161,7 +181,7 @@ impl Source {
             }
             if bytes > OFFSETS_BYTES_MAX {
                 return Err(Failure::Request(format!(
-                    "the offsets of its groups exceed {} MiB; choose fewer groups with --groups",
+                    "the offsets of its groups exceed {} MiB; choose fewer with `varve mirror resume --groups`",
                     OFFSETS_BYTES_MAX >> 20
                 )));
             }
@@ -178,8 +198,7 @@ impl Source {
     ) -> Option<GroupOffsets> {
         let topics = Some(filter.topics_of(id)).filter(|topics| !topics.is_empty())?;
         let is_share = listing.is_some_and(|listing| listing.protocol_type == "share");
-        let is_running =
-            listing.is_some_and(|listing| !["", "Empty", "Dead"].contains(&&*listing.state));
+        let is_running = listing.is_some_and(is_running);
         let is_wanted =
             |at: &TopicPartition| topics.iter().any(|topics| topics.contains(&*at.topic));
         match self.group_offsets(id, is_share, is_stable, &is_wanted).await {
@@ -221,6 +240,11 @@ impl Source {
         }
         Ok(offsets)
     }
+}
+
+/// See [`GroupOffsets::is_running`].
+pub(crate) fn is_running(listing: &GroupListing) -> bool {
+    !["", "Empty", "Dead"].contains(&&*listing.state)
 }
 
 /// The offsets of `groups` that differ in `own`, unless that has no more records than its own offset.

@@ -33,7 +33,7 @@ mod verify;
 
 pub use acls::choose_acls;
 pub use awaited::{Awaited, Wait};
-pub use failover::{AbortedAtCut, aborted_at_cut, fail_over};
+pub use failover::{AbortedAtCut, ReadingGroup, aborted_at_cut, fail_over, find_reading_group};
 pub use fence::{Fence, unfence};
 pub use groups::{GroupFilter, GroupOffsets, OtherOffset, compile_pattern};
 pub use inspect::{Inspection, Risk, inspect};

@@ -19,7 +19,8 @@ use crate::source::{Failure, Located};
 /// once all answers have lacked its topic or its epoch for this long. It copies nothing meanwhile.
 const DOUBT_MS_MAX: i64 = 30_000;
 /// How long a trim waits for the offsets of groups. Otherwise stalled rounds would end all retention.
-const TRIM_DELAY_MS_MAX: i64 = 3_600_000;
+/// A later trim begins to wait when the one before it is applied.
+const TRIM_DELAY_MS_MAX: i64 = 1_800_000;
 
 /// One partition of a mirror, within one leader epoch of this cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

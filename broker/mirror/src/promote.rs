@@ -67,6 +67,13 @@ pub enum Note {
     RunningGroup(String),
     /// A group is further here than at the source.
     MovedGroup(OtherOffset),
+    /// The options of the mirror exclude a group that has offsets of it.
+    LeftOutGroup {
+        group: String,
+        topic: String,
+    },
+    /// There may be more such groups.
+    UnreadGroups(Failure),
 }
 
 /// A promotion has stopped.
@@ -125,6 +132,7 @@ impl Promote<'_> {
             self.retry(|| self.check_progress(&names, &ends)).await?;
             let groups = self.retry(|| self.check_groups(&mirrors)).await?;
             self.retry(|| self.check_starts(&mirrors, &groups)).await?;
+            self.note_left_out_groups(&mirrors).await?;
         }
         if let Some(name) = self.reverse_as {
             if !topics.is_empty() && fence != Some(Fence::ReadOnly) {
@@ -165,7 +173,7 @@ impl Promote<'_> {
             let committed = self.retry(|| commit(&admin, &mirrors, Promotion::Planned)).await;
             committed.map_err(at(Stage::Committing))?;
         }
-        let promoted = self.retry(|| with_cuts(&admin, self.topics, |_| false)).await;
+        let promoted = self.retry(|| with_cuts(&admin, self.topics)).await;
         let promoted = promoted.map_err(at(Stage::Promoted))?;
         check_cuts(&promoted, &ends).map_err(at(Stage::Diverged))?;
         if let Some(name) = self.reverse_as {
@@ -239,11 +247,7 @@ impl Promote<'_> {
             QUIET_TIME
         });
         if !sabotage::is_on(Sabotage::PromoteWithoutOffsets) {
-            // A round waits for all mirrors of the source. Stopped groups need none.
-            let groups = self.read_groups(unpromoted(&mirrors)).await?;
-            if compare_offsets(self.own, &groups).await?.iter().any(OtherOffset::is_behind) {
-                self.copy_groups(&mirrors, &groups).await?;
-            }
+            self.copy_last_changes(&mirrors).await?;
         }
         if let Some(fence) = fence
             && !fence.is_set(self.source, &Vec::from_iter(names.iter().map(String::as_str))).await?
@@ -257,6 +261,28 @@ impl Promote<'_> {
                 "the source still takes records; stop the writers that pass the fence",
             )),
         }
+    }
+
+    /// Has the brokers copy the offsets that differ, and follow the trims that wait for them.
+    async fn copy_last_changes(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
+        let (starts, groups) = tokio::join!(
+            biased;
+            self.source_offsets(mirrors, Edge::Start),
+            self.read_groups(unpromoted(mirrors))
+        );
+        let (starts, groups) = (starts?, groups?);
+        let untrimmed = partitions(mirrors).find(|(_, name, partition)| {
+            partition.progress.as_ref().map(|progress| &progress.start) < starts.get(name)
+        });
+        // A round waits for all mirrors of the source. Stopped applications need none.
+        if untrimmed.is_some() || !compare_offsets(self.own, &groups).await?.is_empty() {
+            self.copy_groups(mirrors, &groups).await?;
+        }
+        untrimmed.map_or(Ok(()), |(_, name, _)| {
+            Err(Obstacle::retriable(format_args!(
+                "{name} has not followed the last trim of its source"
+            )))
+        })
     }
 
     /// The groups of the source, with the login of the operator.
@@ -330,6 +356,29 @@ impl Promote<'_> {
         let running = running.into_iter().map(|id| Note::RunningGroup(id.to_owned()));
         running.chain(others.into_iter().map(Note::MovedGroup)).for_each(self.on_note);
         Ok(groups)
+    }
+
+    async fn note_left_out_groups(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
+        let filter =
+            GroupFilter::new(unpromoted(mirrors).into_iter().map(|mirror| &mirror.source))?;
+        if filter.takes_all_groups() {
+            return Ok(());
+        }
+        // The user may have left them out because they cannot be read.
+        let groups = self.source.groups(&filter.for_all_groups(), &[], false).await;
+        let unread = groups.iter().flatten().find_map(|group| group.offsets.as_ref().err());
+        if let Some(failure) = groups.as_ref().err().or(unread) {
+            (self.on_note)(Note::UnreadGroups(failure.clone()));
+        }
+        for group in groups.iter().flatten() {
+            if let Some(topic) = filter.left_out_topic(group) {
+                (self.on_note)(Note::LeftOutGroup {
+                    group: group.id.clone(),
+                    topic: topic.to_owned(),
+                });
+            }
+        }
+        Ok(())
     }
 
     /// A mirror that has begun later than its source must have what the groups still read.
@@ -552,23 +601,26 @@ impl Promote<'_> {
                 by_leader.entry(leader.broker).or_default().push(position);
             }
         }
-        let ask = async |(broker, positions): (&i32, &Vec<Position<'_>>)| {
+        let ask = async |positions: &Vec<Position<'_>>| {
+            let broker = positions[0].leader.broker;
             let name = |at: &Position<'_>| TopicPartition::new(at.topic, at.partition.0);
-            if *broker < 0 {
+            if broker < 0 {
                 return Err(Obstacle::retriable(format_args!(
                     "{} has no leader at the source",
                     name(&positions[0])
                 )));
             }
-            let offsets = self.source.link(*broker).await?.offsets(positions, edge).await?;
+            let offsets = self.source.link(broker).await?.offsets(positions, edge).await?;
             positions
                 .iter()
                 .zip(offsets)
                 .map(|(at, offset)| Ok((name(at), offset?)))
                 .collect::<Result<Vec<_>, Obstacle>>()
         };
-        let found =
-            join_all(by_leader.iter().map(ask)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let found = join_all(by_leader.values().map(ask))
+            .await
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?;
         Ok(found.into_iter().flatten().collect())
     }
 }
@@ -651,6 +703,15 @@ impl fmt::Display for Note {
                     "warning: {offset}; it continues from the offset here unless you delete that"
                 )
             }
+            Self::LeftOutGroup { group, topic } => write!(
+                f,
+                "warning: group {group:?} has offsets of {topic} that are not copied; before the promotion, \
+                 varve mirror resume --groups changes that"
+            ),
+            Self::UnreadGroups(failure) => write!(
+                f,
+                "warning: failed to read the groups that --groups leaves out, and whose offsets are not copied: {failure}"
+            ),
             Self::RunningGroup(group) => write!(
                 f,
                 "warning: group {group:?} still runs at the source; after you stop it, wait for its offsets with \

@@ -8,8 +8,8 @@ use varve_client::mirror::Promotion;
 use varve_inspect::units::{plural, span};
 use varve_mirror::{Note, Promote, PromoteError, Source, Stage, aborted_at_cut};
 
-use super::status::{lag, lag_ms};
-use super::{Selection, SourceLogin, names};
+use super::status::{lag, lag_ms, print_conflicts};
+use super::{Selection, SourceLogin, names, one_source};
 use crate::bench::parse_duration;
 use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
@@ -143,10 +143,13 @@ pub(super) async fn fail_over(
         matches!(mirror.source.promotion, None | Some(Promotion::Failover))
     };
     let mirrors = arguments.selection.find(&admin, is_wanted).await?;
+    let source = one_source(&mirrors)?;
     let following: Vec<_> =
         mirrors.iter().filter(|mirror| mirror.source.promotion.is_none()).collect();
     if !following.is_empty() {
         following.iter().for_each(|mirror| print_risks(mirror));
+        let sources = admin.describe_mirrors().await?.sources;
+        sources.iter().filter(|found| found.name == source.name).for_each(print_conflicts);
         print_note(
             "Transactions are not atomic across a failover: one may be complete in a partition, and missing in another.",
         );
@@ -158,7 +161,8 @@ pub(super) async fn fail_over(
                 "Other mirrors of the source get no further offsets of groups until you run varve mirror forget.",
             );
         }
-        let question = format!("Fail over {}?", plural(following.len(), "topic"));
+        let question =
+            format!("Fail over {} from {}?", plural(following.len(), "topic"), source.name);
         Confirmation::new(question, Risk::Wide).ask(connection, &admin, arguments.confirm).await?;
     }
     let promoted = varve_mirror::fail_over(&admin, &mirrors, FAILOVER_TIMEOUT).await;

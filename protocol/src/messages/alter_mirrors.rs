@@ -15,7 +15,7 @@ variants! {
         /// If the topic `replaces` has the name, it gets another one, and becomes read-only.
         0 => Start { source: MirrorSource, configs: BTreeMap<String, String>, partitions: Vec<MirrorStart>, replaces: TopicId },
         1 => Pause { topic: String },
-        2 => Resume { topic: String, bytes_per_second_max: Option<u64> },
+        2 => Resume { topic: String, bytes_per_second_max: Option<u64>, group_pattern: Option<String> },
         /// Valid only in this leader epoch.
         3 => Report { topic_id: TopicId, partition: PartitionIndex, leader_epoch: LeaderEpoch, report: MirrorReport },
         /// All topics or none.

@@ -1,7 +1,7 @@
 //! CopyOffsets (API key 30028, varve's own). A broker gives the coordinators of another one the offsets
 //! that their groups have at the source of mirrors.
 
-use crate::codec::message;
+use crate::codec::{coded, message};
 use crate::error_code::ErrorCode;
 use crate::vocabulary::{Offset, PartitionIndex, TimestampMs, TopicId};
 
@@ -43,7 +43,27 @@ message! {
     pub struct CopyResult, versions 0..=0, flexible 0 {
         /// Without an error, the offsets are durable.
         error: ErrorCode = ErrorCode::None, 0..;
-        /// Whether a client has committed an offset here that is below its copy.
-        has_conflict: bool = false, 0..;
+        own_offsets: OwnOffsets = OwnOffsets::Equal, 0..;
+    }
+}
+
+coded! {
+    /// How the offsets that clients have committed here compare with their copies. The later variant prevails.
+    OwnOffsets {
+        /// Also if there are none.
+        Equal = 0,
+        Ahead = 1,
+        Behind = 2,
+    }
+}
+
+impl OwnOffsets {
+    /// Adds one partition.
+    pub fn compare(&mut self, own: Offset, copy: Offset) {
+        if own < copy {
+            *self = Self::Behind;
+        } else if own > copy && *self == Self::Equal {
+            *self = Self::Ahead;
+        }
     }
 }

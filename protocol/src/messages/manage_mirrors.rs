@@ -52,6 +52,8 @@ message! {
         options: MirrorOptions = MirrorOptions::default(), 0..;
         /// For a resumption: the new limit of each topic. 0 is no limit.
         bytes_per_second_max: Option<u64> = None, 0..;
+        /// For a resumption: the new [`MirrorOptions::groups`] of each topic.
+        group_pattern: Option<String> = None, 0..;
         /// For a synchronization. The source is asked for them even if it does not list them.
         groups: Vec<String> = Vec::new(), 0..;
         topic_ids: Vec<TopicId> = Vec::new(), 0..;

@@ -134,8 +134,8 @@ fn plan_edit(
             Ok(())
         }
         MirrorEdit::Pause { topic } => pause(planning, &topic),
-        MirrorEdit::Resume { topic, bytes_per_second_max } => {
-            resume(planning, &topic, bytes_per_second_max)
+        MirrorEdit::Resume { topic, bytes_per_second_max, group_pattern } => {
+            resume(planning, &topic, bytes_per_second_max, group_pattern)
         }
         MirrorEdit::Report { topic_id, partition, leader_epoch, report } => {
             let name = TopicIdPartition { topic_id, partition };
@@ -238,11 +238,17 @@ fn pause(planning: &mut Planning<'_>, name: &str) -> Result<(), MirrorError> {
     Ok(())
 }
 
-fn resume(planning: &mut Planning<'_>, name: &str, rate: Option<u64>) -> Result<(), MirrorError> {
+fn resume(
+    planning: &mut Planning<'_>,
+    name: &str,
+    rate: Option<u64>,
+    group_pattern: Option<String>,
+) -> Result<(), MirrorError> {
     let (topic, old) = find_following(planning.image.topic(name))?;
     let was_halted = change_all(planning, &topic, |state| MirrorState { halt: None, ..state });
     let mut source = MirrorSource::clone(&old);
     source.options.bytes_per_second_max = rate.unwrap_or(old.options.bytes_per_second_max);
+    source.options.groups = group_pattern.unwrap_or(source.options.groups);
     if was_halted || source != *old {
         planning.apply(vec![source_record(topic.id, source)]);
         record(planning, MirrorChange::Resume, &old.name, vec![old.topic.clone()]);

@@ -65,6 +65,24 @@ pub struct CommitOffset {
 }
 
 impl Commit {
+    /// A commit that the broker makes itself.
+    pub(super) fn without_member(
+        owner: Owner,
+        group_id: String,
+        offsets: Vec<CommitOffset>,
+    ) -> Self {
+        Self {
+            owner,
+            group_id,
+            member_id: String::new(),
+            instance_id: None,
+            generation: -1,
+            offsets,
+            retention_ms: None,
+            knows_member_epochs: true,
+        }
+    }
+
     /// Rejects a commit that is too large, before its records are built.
     pub(super) fn validate_size(&self) -> Result<(), ErrorCode> {
         let texts = self.offsets.iter().map(|offset| offset.topic.len() + offset.metadata.len());

@@ -11,7 +11,7 @@ use varve_mirror::{Awaited, Failure, GroupFilter, GroupOffsets, LocatedTopic, So
 use varve_net::peers::PrivateLink;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
-use varve_protocol::messages::copy_offsets::{CopiedGroup, CopiedOffset, CopyResult};
+use varve_protocol::messages::copy_offsets::{CopiedGroup, CopiedOffset, CopyResult, OwnOffsets};
 use varve_protocol::messages::list_mirror_ends::MirrorEnds;
 use varve_protocol::messages::{
     CopyOffsetsRequest, CopyOffsetsResponse, ListMirrorEndsRequest, ListMirrorEndsResponse,
@@ -62,7 +62,7 @@ pub(super) struct Outcome {
     pub(super) failures: Vec<Failure>,
     /// The groups that have committed a lower offset here.
     pub(super) conflicts: Vec<String>,
-    /// For each group with an offset that is left out, or lowered to the end of its mirror.
+    /// For each group with an offset that is left out, lowered to the end of its mirror, or further here.
     pub(super) inexact: Vec<String>,
 }
 
@@ -99,10 +99,7 @@ impl OffsetRound<'_> {
             return Ok(Outcome::default());
         }
         // The groups have passed these records before their offsets are read.
-        let source_starts = match self.scope {
-            Scope::All => self.read_source_starts(&image).await?,
-            Scope::Groups(_) | Scope::Promotion { .. } => BTreeMap::new(),
-        };
+        let source_starts = self.read_source_starts(&image).await?;
         let sources = mirrors(&image, self.name).filter_map(|topic| topic.source.as_deref());
         let groups = match self.scope {
             Scope::All => self.source.groups(&GroupFilter::new(sources)?, &[], false).await?,
@@ -149,11 +146,20 @@ impl OffsetRound<'_> {
         Ok(outcome)
     }
 
+    /// For the topics of which the round copies all offsets.
     async fn read_source_starts(
         &self,
         image: &MetadataImage,
     ) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
-        let topics: Vec<_> = image.mirrors_of(self.name).collect();
+        let mut topics: Vec<_> = image.mirrors_of(self.name).collect();
+        match self.scope {
+            Scope::All => {}
+            Scope::Groups(_) => return Ok(BTreeMap::new()),
+            Scope::Promotion { topics: promoted, .. } => {
+                let promoted = BTreeSet::from_iter(promoted);
+                topics.retain(|(_, source)| promoted.contains(&source.topic));
+            }
+        }
         let names: Vec<_> = topics.iter().map(|(topic, _)| &*topic.name).collect();
         let located = self.source.locate(&names).await?;
         let mut wanted = Vec::new();
@@ -321,7 +327,13 @@ impl OffsetRound<'_> {
             .map(|(coordinator, groups)| peers.store(*coordinator, request, groups));
         let results = join_all(storing).await.into_iter().flatten();
         for (CopiedGroup { id, .. }, result) in by_coordinator.values().flatten().zip(results) {
-            outcome.conflicts.extend(result.has_conflict.then(|| id.clone()));
+            match result.own_offsets {
+                OwnOffsets::Equal => {}
+                OwnOffsets::Ahead => outcome.inexact.push(format!(
+                    "group {id:?} has committed here, and is further than at the source; no copy replaces its own offsets, so keep them or delete them"
+                )),
+                OwnOffsets::Behind => outcome.conflicts.push(id.clone()),
+            }
             let cause = match result.error {
                 ErrorCode::None => continue,
                 ErrorCode::GroupIdNotFound => {
@@ -501,7 +513,7 @@ impl Peers<'_> {
         }
         results.resize(
             groups.len(),
-            CopyResult { error: ErrorCode::RequestTimedOut, has_conflict: false },
+            CopyResult { error: ErrorCode::RequestTimedOut, ..Default::default() },
         );
         results
     }
@@ -537,8 +549,8 @@ pub(crate) async fn store_copies(
     request: &CopyOffsetsRequest,
 ) -> CopyOffsetsResponse {
     let store = async |group| match broker.with_lease(broker.groups.copy(request, group)).await {
-        Ok(has_conflict) => CopyResult { error: ErrorCode::None, has_conflict },
-        Err(error) => CopyResult { error, has_conflict: false },
+        Ok(own_offsets) => CopyResult { error: ErrorCode::None, own_offsets },
+        Err(error) => CopyResult { error, ..Default::default() },
     };
     CopyOffsetsResponse { groups: join_all(request.groups.iter().map(store)).await }
 }

@@ -350,6 +350,8 @@ fn trims_are_followed_and_missed_records_are_reported() {
         assert_eq!(offset(&sites.admin, OffsetSpec::Earliest).await, 5);
 
         sites.order(MirrorAction::Pause).await;
+        // The last fetch ends.
+        sleep(SECOND).await;
         send(&sites.producer, 10..20).await;
         sites.trim(15).await;
         sleep(5 * SECOND).await;

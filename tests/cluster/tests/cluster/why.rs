@@ -723,7 +723,9 @@ fn a_failover_without_enough_replicas() {
         mirror.cluster.crash(SICK);
         sleep(10 * SECOND).await;
         varve_mirror::fail_over(&admin, &mirrors, 10 * SECOND).await.unwrap();
-        let kinds = Vec::from_iter(mirror.ask(Question::Partition).await.iter().map(|it| it.kind));
+        let kinds = Vec::from_iter(
+            mirror.ask(Question::Partition).await.iter().map(|finding| finding.kind),
+        );
         assert!(kinds.starts_with(&["broker-down", "mirror-promoting"]), "{kinds:?}");
     });
 }

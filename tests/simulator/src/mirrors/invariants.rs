@@ -90,7 +90,8 @@ fn check_mirror(model: &Model, site: &Site, partition: Partition) -> CheckResult
 
 /// Invariant 1.
 fn is_prefix(model: &Model, partition: Partition, log: &Log) -> CheckResult {
-    let has_any = |history| log.entries.iter().any(|entry| model.writes[entry.number].history == history);
+    let has_any =
+        |history| log.entries.iter().any(|entry| model.writes[entry.number].history == history);
     if has_any(History::Lost) && has_any(History::AfterLoss) {
         return violated(PREFIX, "it has records of two histories".to_owned());
     }
@@ -157,7 +158,8 @@ fn shows_no_deleted_key(run: &Run, site: &Site) -> CheckResult {
 
 /// Whether each key has the last value that was committed within the log.
 fn has_last_values(model: &Model, log: &Log) -> CheckResult {
-    let shown: BTreeMap<_, _> = log.visible().map(|entry| (model.writes[entry.number].key, entry)).collect();
+    let shown: BTreeMap<_, _> =
+        log.visible().map(|entry| (model.writes[entry.number].key, entry)).collect();
     for (_, offset, write) in model.acknowledged() {
         let is_due = write.partition == COMPACTED
             && write.end == End::Committed
@@ -187,8 +189,10 @@ pub(super) async fn alerts_name_strays(run: &Run) -> CheckResult {
             let log = leader_log(&run.east, partition)?;
             let named = run.west.mirror(partition).and_then(|state| state.cut?.strays());
             let named = named.unwrap_or_default();
-            let mut strays =
-                log.entries.iter().filter(|entry| entry.offset >= cut && entry.number < known_count);
+            let mut strays = log
+                .entries
+                .iter()
+                .filter(|entry| entry.offset >= cut && entry.number < known_count);
             if let Some(stray) = strays.find(|stray| !named.contains(&Offset(stray.offset))) {
                 return violated(NO_LOSS, format!("{partition:?} has {stray:?}; alert: {named:?}"));
             }
@@ -247,7 +251,8 @@ fn nothing_is_skipped(run: &Run, owner: &Site) -> CheckResult {
     let model = run.model.borrow();
     let input = leader_log(owner, INPUT)?;
     let output = leader_log(owner, OUTPUT)?;
-    if let Some(entry) = input.entries.iter().find(|entry| !model.consumed.contains(&entry.number)) {
+    if let Some(entry) = input.entries.iter().find(|entry| !model.consumed.contains(&entry.number))
+    {
         return violated(NO_SKIP, format!("the running consumer lacks {entry:?}"));
     }
     match first_without_output(&model, &input, &output) {

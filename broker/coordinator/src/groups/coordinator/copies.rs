@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_budget::Owner;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::copy_offsets::{CopiedGroup, CopyOffsetsRequest};
-use varve_protocol::vocabulary::{Now, TopicIdPartition};
+use varve_protocol::messages::copy_offsets::{CopiedGroup, CopyOffsetsRequest, OwnOffsets};
+use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::super::commit::{Commit, CommitOffset};
@@ -33,20 +33,21 @@ struct Change {
 
 impl Coordinator {
     /// Stores the offsets of one group of a request, and responds with [`Response::Commit`] or
-    /// [`Response::Delete`]. Returns whether
-    /// the group has an offset of its own that is below its copy.
+    /// [`Response::Delete`].
     pub fn on_copied_offsets(
         &mut self,
         now: Now,
         request: &CopyOffsetsRequest,
         copied: &CopiedGroup,
         token: Token,
-    ) -> bool {
+    ) -> OwnOffsets {
         let stored = self.check_copy(copied).and_then(|()| match copied.is_share {
             true => Ok(self.copy_starts(now, copied, token)),
             false => self.copy_offsets(now, request, copied, token),
         });
-        stored.inspect_err(|error| self.out.respond(token, Response::Commit(*error))) == Ok(true)
+        stored
+            .inspect_err(|error| self.out.respond(token, Response::Commit(*error)))
+            .unwrap_or(OwnOffsets::Equal)
     }
 
     fn check_copy(&self, copied: &CopiedGroup) -> Result<(), ErrorCode> {
@@ -71,14 +72,14 @@ impl Coordinator {
         request: &CopyOffsetsRequest,
         copied: &CopiedGroup,
         token: Token,
-    ) -> Result<bool, ErrorCode> {
+    ) -> Result<OwnOffsets, ErrorCode> {
         let read_at = request.read_at;
         let group = self.groups.get(&*copied.id);
         let under_way: BTreeMap<_, _> = (self.offsets_under_way(&copied.id))
             .map(|(_, partition, committed)| ((committed.topic_id, *partition), committed))
             .collect();
         let mut offsets = Vec::new();
-        let mut has_conflict = false;
+        let mut own_offsets = OwnOffsets::Equal;
         for of_topic in copied.offsets.chunk_by(|left, right| left.topic_id == right.topic_id) {
             let Some(topic) = self.context.image.topic_by_id(of_topic[0].topic_id) else {
                 continue;
@@ -96,7 +97,7 @@ impl Coordinator {
                         && !sabotage::is_on(Sabotage::ReplaceOwnOffsets)
                 };
                 if let Some(own) = latest.filter(is_own) {
-                    has_conflict |= own.offset < copy.offset;
+                    own_offsets.compare(own.offset, copy.offset);
                     continue;
                 }
                 // Two rounds can overlap. A time in the future is from a wrong clock.
@@ -133,7 +134,7 @@ impl Coordinator {
             .map(|group| self.stale_copies(group, request, copied));
         let change = Change { offsets, stale: stale.unwrap_or_default() };
         self.append_copies(Now { wall: read_at, ..now }, &copied.id, change, token)?;
-        Ok(has_conflict)
+        Ok(own_offsets)
     }
 
     /// The copies whose originals the source has deleted.
@@ -171,17 +172,8 @@ impl Coordinator {
             self.forget_offsets(now, &group_id.into(), stale, Some(token));
             return Ok(());
         }
-        let mut commit = Commit {
-            // The first client that uses the group becomes its owner.
-            owner: Owner::Unknown,
-            group_id: group_id.to_owned(),
-            member_id: String::new(),
-            instance_id: None,
-            generation: -1,
-            offsets,
-            retention_ms: None,
-            knows_member_epochs: true,
-        };
+        // The first client that uses the group becomes its owner.
+        let mut commit = Commit::without_member(Owner::Unknown, group_id.to_owned(), offsets);
         commit.validate_size()?;
         self.choose_keys(&mut commit)?;
         let reserved = self.reserve_for_commit(&commit, false)?;
@@ -192,10 +184,10 @@ impl Coordinator {
     }
 
     /// A share group gets only its start offsets, until a leader opens the window.
-    fn copy_starts(&mut self, now: Now, copied: &CopiedGroup, token: Token) -> bool {
+    fn copy_starts(&mut self, now: Now, copied: &CopiedGroup, token: Token) -> OwnOffsets {
         let group = self.groups.get(&*copied.id).and_then(Group::modern);
         let mut starts = Vec::new();
-        let mut has_conflict = false;
+        let mut own_offsets = OwnOffsets::Equal;
         for copy in &copied.offsets {
             let topic = self.context.image.topic_by_id(copy.topic_id);
             let Some(epoch) = topic.and_then(|topic| mirror_epoch(topic, copy.partition.0)) else {
@@ -204,7 +196,7 @@ impl Coordinator {
             let name = TopicIdPartition { topic_id: copy.topic_id, partition: copy.partition };
             let start = group.and_then(|group| group.start_of(name));
             if group.is_some_and(|group| group.is_opened_since(name, epoch)) {
-                has_conflict |= start < Some(copy.offset.0);
+                own_offsets.compare(Offset(start.unwrap_or(-1)), copy.offset);
             } else if start != Some(copy.offset.0) {
                 starts.push((name, copy.offset.0));
             }
@@ -213,6 +205,6 @@ impl Coordinator {
             true => self.on_wait_until_stored(now, &copied.id, token),
             false => self.on_reset_windows(now, &Owner::Unknown, &copied.id, &starts, token),
         }
-        has_conflict
+        own_offsets
     }
 }

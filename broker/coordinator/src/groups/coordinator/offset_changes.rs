@@ -164,16 +164,7 @@ impl Coordinator {
             self.forget_offsets(now, &group_id.as_str().into(), absent, Some(token));
             return Ok(());
         }
-        let commit = Commit {
-            owner: owner.clone(),
-            group_id: group_id.clone(),
-            member_id: String::new(),
-            instance_id: None,
-            generation: -1,
-            offsets,
-            retention_ms: None,
-            knows_member_epochs: true,
-        };
+        let commit = Commit::without_member(owner.clone(), group_id.clone(), offsets);
         commit.validate_size()?;
         let reserved = self.reserve_for_commit(&commit, false)?;
         let (mut pending, mut records) = commit_append(commit, None, reserved, now, token);

@@ -12,7 +12,7 @@ use varve_coordinator::{StateMachine, TransactionMarker};
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::OffsetChanges;
-use varve_protocol::messages::copy_offsets::{CopiedGroup, CopyOffsetsRequest};
+use varve_protocol::messages::copy_offsets::{CopiedGroup, CopyOffsetsRequest, OwnOffsets};
 use varve_protocol::messages::store_windows::{StoredWindow, WindowUpdate};
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition,
@@ -360,8 +360,7 @@ impl GroupCoordinator {
         into_result(error_of(asked.await?))
     }
 
-    /// Stores the offsets that a group had at the source of mirrors. They are durable on return. Returns
-    /// whether the group has committed a lower one here.
+    /// Stores the offsets that a group had at the source of mirrors. They are durable on return.
     ///
     /// # Errors
     /// Those of a commit, and GROUP_ID_NOT_FOUND if the group has another type here.
@@ -369,13 +368,13 @@ impl GroupCoordinator {
         &self,
         request: &CopyOffsetsRequest,
         copied: &CopiedGroup,
-    ) -> Result<bool, ErrorCode> {
-        let mut has_conflict = false;
+    ) -> Result<OwnOffsets, ErrorCode> {
+        let mut own_offsets = OwnOffsets::Equal;
         let asked = self.runtime.ask(&copied.id, |core, now, token| {
             core.on_metadata(&self.runtime.metadata().committed());
-            has_conflict = core.on_copied_offsets(now, request, copied, token);
+            own_offsets = core.on_copied_offsets(now, request, copied, token);
         });
-        into_result(error_of(asked.await?)).map(|()| has_conflict)
+        into_result(error_of(asked.await?)).map(|()| own_offsets)
     }
 
     /// Like [`Self::step`], for a coordinator that has the newest metadata.

@@ -129,7 +129,9 @@ fn check(broker: &Broker, request: &ManageMirrorsRequest) -> Result<(), Denial> 
             "this request has up to {count_max} topics, and a time after 1970"
         )));
     }
-    compile_pattern(&request.options.groups).map_err(|failure| invalid(&failure))?;
+    for pattern in request.group_pattern.iter().chain([&request.options.groups]) {
+        compile_pattern(pattern).map_err(|failure| invalid(&failure))?;
+    }
     for topic in request.topics.iter().filter(|_| !has_patterns) {
         check_topic_name(topic)
             .map_err(|error| rejected(ErrorCode::InvalidTopicException, &error))?;
@@ -158,12 +160,13 @@ async fn plan(broker: &Broker, request: &ManageMirrorsRequest) -> Result<Plan, F
         edits: request.topics.iter().map(|topic| (topic.clone(), edit(topic.clone()))).collect(),
         ..Plan::default()
     };
-    let bytes_per_second_max = request.bytes_per_second_max;
     Ok(match request.action {
         MirrorAction::Pause => for_each(&|topic| MirrorEdit::Pause { topic }),
-        MirrorAction::Resume => {
-            for_each(&|topic| MirrorEdit::Resume { topic, bytes_per_second_max })
-        }
+        MirrorAction::Resume => for_each(&|topic| MirrorEdit::Resume {
+            topic,
+            bytes_per_second_max: request.bytes_per_second_max,
+            group_pattern: request.group_pattern.clone(),
+        }),
         MirrorAction::Forget => for_each(&|topic| MirrorEdit::Forget { topic }),
         MirrorAction::RemoveRules => for_each(&|pattern| MirrorEdit::RemoveRule { pattern }),
         MirrorAction::Promote => {

@@ -89,6 +89,36 @@ fn a_trim_waits_for_the_offsets_of_groups() {
 }
 
 #[test]
+fn a_requested_copy_fails_unless_the_group_has_the_offsets_of_its_source() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..10).await;
+        commit(&sites.client.admin(), 5).await;
+        let options = MirrorOptions { groups: String::new(), ..Default::default() };
+        let start = ManageMirrorsRequest { options, ..request(MirrorAction::Start) };
+        sites.admin.manage_mirrors(None, &start).await.unwrap();
+        sites.check_equal(false).await;
+        let groups = vec![GROUP.to_owned()];
+        let sync =
+            ManageMirrorsRequest { action: MirrorAction::Sync, groups, ..Default::default() };
+        let error = async || {
+            let findings = sites.admin.manage_mirrors(None, &sync).await.unwrap().findings;
+            findings.first().map(|finding| finding.text.to_string()).unwrap_or_default()
+        };
+        assert!(error().await.contains("check --groups"));
+        let group_pattern = Some("bill.*".to_owned());
+        let resume = ManageMirrorsRequest { group_pattern, ..request(MirrorAction::Resume) };
+        assert_eq!(sites.admin.manage_mirrors(None, &resume).await.unwrap().findings, []);
+        sleep(ROUNDS).await;
+        assert_eq!(error().await, "");
+        assert_eq!(committed(&sites.admin).await, Some(5));
+        for (own, expected) in [(4, "is further at east"), (6, "is further than at the source")] {
+            commit(&sites.admin, own).await;
+            assert!(error().await.contains(expected), "{}", error().await);
+        }
+    });
+}
+
+#[test]
 fn a_share_group_continues_at_its_start_offset() {
     with_sites(&[], async |sites| {
         send(&sites.producer, 0..5).await;
@@ -119,7 +149,9 @@ fn a_rule_takes_future_topics_until_it_is_removed() {
         }
         sites.producer.send(ProducerRecord::new("orders-eu", "first")).await.unwrap();
         sites
-            .wait_for("the record", |all| all[0].progress.as_ref().is_some_and(|progress| progress.end.0 == 1))
+            .wait_for("the record", |all| {
+                all[0].progress.as_ref().is_some_and(|progress| progress.end.0 == 1)
+            })
             .await;
 
         let removed = sites.admin.manage_mirrors(None, &rule(MirrorAction::RemoveRules)).await;
@@ -201,6 +233,9 @@ async fn start_with_acls(builder: TestClusterBuilder) -> (TestCluster, Admin) {
     sleep(SECOND).await;
     let admin = cluster.client_at(PORT).login("admin", PASSWORD).build().await.unwrap().admin();
     let all = [Resource::CLUSTER, Resource::topic("*"), Resource::group("*")];
-    admin.create_acls(&all.map(|it| Acl::allow(ANONYMOUS, Operation::All, it))).await.unwrap();
+    admin
+        .create_acls(&all.map(|resource| Acl::allow(ANONYMOUS, Operation::All, resource)))
+        .await
+        .unwrap();
     (cluster, admin)
 }

@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use varve_client::describe_mirrors::MirrorHealth;
 use varve_client::manage_mirrors::{FROM_END, ManageMirrorsRequest, MirrorAction, TOPICS_MAX};
+use varve_client::mirror::MirrorOptions;
 use varve_client::{
     CommitPolicy, ConfigChange, ErrorCode, IsolationLevel, NewTopic, OffsetReset, OffsetSpec,
     ProducerRecord, TopicPartition,
 };
-use varve_mirror::{Promote, PromoteError, Source, Stage, aborted_at_cut, fail_over, unfence};
+use varve_mirror::{
+    Note, Promote, PromoteError, Source, Stage, aborted_at_cut, fail_over, find_reading_group,
+    unfence,
+};
 use varve_protocol::messages::ProduceRequest;
 use varve_protocol::messages::produce::{PartitionProduceData, TopicProduceData};
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
@@ -28,6 +34,14 @@ impl Sites {
     }
 
     async fn promote_with(&self, reverse_as: Option<&str>) -> Result<(), PromoteError> {
+        self.promote_noting(reverse_as, &|_| ()).await
+    }
+
+    async fn promote_noting(
+        &self,
+        reverse_as: Option<&str>,
+        on_note: &(dyn Fn(Note) + Sync),
+    ) -> Result<(), PromoteError> {
         let promote = Promote {
             own: &Source::new(self.target.client().await),
             source: &Source::new(self.client.clone()),
@@ -35,7 +49,7 @@ impl Sites {
             sets_fence: true,
             reverse_as,
             timeout: 10 * SECOND,
-            on_note: &|_| (),
+            on_note,
         };
         promote.run().await.map(drop)
     }
@@ -262,6 +276,14 @@ fn a_promotion_is_not_repeated_after_its_fence_is_gone() {
         sites.order(MirrorAction::Start).await;
         sites.promote().await.unwrap();
         sites.promote().await.unwrap();
+        let all = ManageMirrorsRequest {
+            action: MirrorAction::Resync,
+            validate_only: true,
+            source: "west".to_owned(),
+            ..Default::default()
+        };
+        let chosen = sites.client.admin().manage_mirrors(None, &all).await.unwrap().topics;
+        assert_eq!(chosen, [""; 0], "the user may have returned to the source");
         let open = [ConfigChange::set("read.only", "false")];
         sites.client.admin().alter_config(&orders(), &open, false).await.unwrap();
         sleep(SECOND).await;
@@ -284,7 +306,88 @@ fn a_repeated_promotion_finds_a_stray_record_before_the_watch_does() {
             }
         }
         let error = sites.promote().await.unwrap_err();
-        assert!(error.to_string().contains("offset"), "{error}");
+        assert_eq!(error.stage, Stage::Diverged, "{error}");
+        assert!(
+            error.to_string().contains("only the source has the record at offset 0"),
+            "{error}"
+        );
+    });
+}
+
+#[test]
+fn a_promotion_fails_if_its_fence_is_lifted_meanwhile() {
+    with_sites(&[], async |sites| {
+        sites.order(MirrorAction::Start).await;
+        sites.check_equal(false).await;
+        let fenced = Notify::new();
+        let on_note = |note| {
+            if matches!(note, Note::Fenced(_)) {
+                fenced.notify_one();
+            }
+        };
+        let lift = async {
+            fenced.notified().await;
+            let open = [ConfigChange::set("read.only", "false")];
+            sites.client.admin().alter_config(&orders(), &open, false).await.unwrap();
+        };
+        let (result, ()) = tokio::join!(sites.promote_noting(None, &on_note), lift);
+        let error = result.unwrap_err();
+        assert!(error.to_string().contains("no longer has read.only"), "{error}");
+    });
+}
+
+#[test]
+fn a_promotion_applies_the_last_trim() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..5).await;
+        sites.order(MirrorAction::Start).await;
+        sites.check_equal(false).await;
+        sites.trim(3).await;
+        sites.promote().await.unwrap();
+        assert_eq!(offset(&sites.admin, OffsetSpec::Earliest).await, 3);
+    });
+}
+
+#[test]
+fn a_promotion_names_a_group_that_is_left_out() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..3).await;
+        commit(&sites.client.admin(), 2).await;
+        let options = MirrorOptions { groups: "other".to_owned(), ..Default::default() };
+        let start = ManageMirrorsRequest { options, ..request(MirrorAction::Start) };
+        sites.admin.manage_mirrors(None, &start).await.unwrap();
+        let notes = Mutex::new(Vec::new());
+        sites.promote_noting(None, &|note| notes.lock().push(note)).await.unwrap();
+        let left_out = Note::LeftOutGroup { group: GROUP.to_owned(), topic: "orders".to_owned() };
+        assert!(notes.lock().contains(&left_out), "{notes:?}");
+        assert_eq!(committed(&sites.admin).await, None);
+    });
+}
+
+#[test]
+fn a_running_group_stops_a_later_reversal_and_a_resync() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..3).await;
+        sites.order(MirrorAction::Start).await;
+        sites.promote().await.unwrap();
+        let member = sites.client.consumer(GROUP).subscribe(["orders"]);
+        let mut member = member.auto_offset_reset(OffsetReset::Earliest).build().await.unwrap();
+        let record = member.recv().await.unwrap().unwrap();
+        member.mark(&record);
+        member.commit().await.unwrap();
+        let error = sites.promote_with(Some("west")).await.unwrap_err();
+        assert!(error.to_string().contains("still runs at the source"), "{error}");
+        let admin = sites.client.admin();
+        let reading =
+            async |topic: &str| find_reading_group(&admin, &[topic.to_owned()]).await.unwrap();
+        assert_eq!(
+            reading("orders").await.unwrap().to_string(),
+            "group \"billing\" still reads orders"
+        );
+        assert_eq!(reading("other").await, None);
+        member.close().await.unwrap();
+        assert_eq!(reading("orders").await, None);
+        sites.promote_with(Some("west")).await.unwrap();
     });
 }
 
@@ -331,10 +434,14 @@ fn a_producer_finds_the_new_topic_after_a_resync() {
         send(&sites.producer, 0..3).await;
         sites.order(MirrorAction::Start).await;
         sites.check_equal(false).await;
-        sites.fail_over().await;
         let admin = sites.client.admin();
         let resync =
             ManageMirrorsRequest { source: "west".to_owned(), ..request(MirrorAction::Resync) };
+        let all =
+            ManageMirrorsRequest { topics: Vec::new(), validate_only: true, ..resync.clone() };
+        assert_eq!(admin.manage_mirrors(None, &all).await.unwrap().topics, [""; 0]);
+        sites.fail_over().await;
+        assert_eq!(admin.manage_mirrors(None, &all).await.unwrap().topics, ["orders"]);
         let findings = admin.manage_mirrors(None, &resync).await.unwrap().findings;
         assert!(findings.iter().all(|finding| !finding.is_error), "{findings:?}");
         sleep(10 * SECOND).await;
@@ -407,7 +514,8 @@ fn fail_over_many(topic_count: usize) {
         let took = target.now() - began;
         println!("{topic_count} topics have failed over in {took:?}");
         assert!(took <= 10 * SECOND, "{took:?}");
-        let waiting = promoted.iter().filter(|it| it.partitions[0].state.cut_offset().is_none());
+        let waiting =
+            promoted.iter().filter(|mirror| mirror.partitions[0].state.cut_offset().is_none());
         assert_eq!(Vec::from_iter(waiting.map(|mirror| &mirror.name)), [&names[0]]);
         assert_eq!(promoted.len(), topic_count);
 
