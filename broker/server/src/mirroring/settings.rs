@@ -13,6 +13,7 @@ use varve_protocol::vocabulary::Offset;
 
 use super::edits::commit_edits;
 use crate::broker::Broker;
+use crate::security::AclMode;
 
 /// The ACLs that one round adds, and those that it removes.
 const ACL_CHANGES_MAX: usize = 10_000;
@@ -111,6 +112,10 @@ pub(super) async fn copy_acls(
     source: Result<&Source, Failure>,
     name: &str,
 ) -> Result<(), Failure> {
+    // The first ACL would lock out all clients, and no administrator could delete it.
+    if broker.security.acl_mode() == AclMode::Off {
+        return Ok(());
+    }
     let image = broker.metadata.image();
     let copying = image
         .mirrors_of(name)

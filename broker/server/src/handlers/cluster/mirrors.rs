@@ -23,7 +23,7 @@ use varve_protocol::release::ClusterVersion;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::mirroring::{Plan, describe, finding, plan_rules, plan_starts, send_edits, sync_now};
-use crate::security::Denial;
+use crate::security::{AclMode, Denial};
 
 /// Together, these end before a client's default timeout.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -86,6 +86,11 @@ async fn manage(
     request: &ManageMirrorsRequest,
 ) -> Result<ManageMirrorsResponse, Denial> {
     check(broker, request)?;
+    if request.options.copies_acls {
+        // Like CreateAcls, this is enforced even while denials are only reported.
+        let is_allowed = context.gate.would_allow(Operation::Alter, Resource::CLUSTER);
+        is_allowed.then_some(()).ok_or(ErrorCode::ClusterAuthorizationFailed)?;
+    }
     let planned = plan(broker, request).await;
     let Plan { edits, mut findings, topics } =
         planned.map_err(|failure| invalid(&format_args!("failed to use the source: {failure}")))?;
@@ -141,6 +146,11 @@ fn check(broker: &Broker, request: &ManageMirrorsRequest) -> Result<(), Denial> 
                 "{topic} is an internal topic, and cannot be mirrored"
             )));
         }
+    }
+    if request.options.copies_acls && broker.security.acl_mode() == AclMode::Off {
+        let message =
+            "this cluster has no logins, so it takes no ACLs; turn logins on, or leave out --acls";
+        return Err(rejected(ErrorCode::SecurityDisabled, &message));
     }
     if request.promotion == Promotion::Reversed {
         return Err(invalid(&"a promotion is planned, or a failover"));

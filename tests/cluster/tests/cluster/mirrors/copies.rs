@@ -7,7 +7,7 @@ use varve_client::acl::{ANONYMOUS, Acl, AclFilter, Operation, Resource};
 use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction};
 use varve_client::mirror::MirrorOptions;
 use varve_client::{
-    Admin, CommittedOffset, ConfigChange, NewTopic, OffsetSpec, ProducerRecord, Secret,
+    Admin, CommittedOffset, ConfigChange, ErrorCode, NewTopic, OffsetSpec, ProducerRecord, Secret,
 };
 use varve_test::simulation::host;
 use varve_test::{TestCluster, TestClusterBuilder};
@@ -214,6 +214,17 @@ fn a_revoked_acl_goes_and_local_ones_stay() {
             .map(|user| AclFilter { principal: Some(user.to_owned()), ..AclFilter::default() });
         assert_eq!(source_admin.delete_acls(&filters).await.unwrap().len(), 2);
         assert_eq!(readers().await, ["User:both", "User:kept", "User:local"]);
+    });
+}
+
+/// The first ACL would turn enforcement on, and nobody could log in to delete it.
+#[test]
+fn a_cluster_without_logins_takes_no_acls() {
+    with_sites(&[], async |sites| {
+        let options = MirrorOptions { copies_acls: true, ..Default::default() };
+        let start = ManageMirrorsRequest { options, ..request(MirrorAction::Start) };
+        let error = sites.admin.manage_mirrors(None, &start).await.unwrap_err();
+        assert_eq!(error.code(), Some(ErrorCode::SecurityDisabled), "{error}");
     });
 }
 
