@@ -189,7 +189,9 @@ impl NewBatch<'_> {
         }
         self.check_transaction(marker, producers)?;
         // The end of a fenced log must stay where its mirror is promoted.
-        if config.is_read_only && marker.is_some() && !producers.has_open_transaction(header) {
+        let may_end_transaction =
+            || producers.has_open_transaction(header) || producers.unknown().is_some();
+        if config.is_read_only && marker.is_some() && !may_end_transaction() {
             let last_offset = Offset(log.log_end().0 - 1);
             return Ok(Some(Appended {
                 base_offset: last_offset,
