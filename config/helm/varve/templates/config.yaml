@@ -16,7 +16,7 @@ data:
     listeners.internal.bind = "{{ $any }}:9192"
     http.bind = "{{ $any }}:9644"
     http.hosts = ["{{ include "varve.bootstrap" . }}"]
-    {{- if .Values.mirror.sourcesSecret }}
+    {{- if (.Values.mirror).sourcesSecret }}
     mirror.sources_dir = "/run/secrets/sources"
     {{- end }}
     {{- if .Values.security.enabled }}

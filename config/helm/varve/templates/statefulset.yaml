@@ -19,7 +19,7 @@
 {{- $_ := set $secrets "outside" (include "varve.outsideTlsSecret" .) }}
 {{- end }}
 {{- end }}
-{{- with .Values.mirror.sourcesSecret }}
+{{- with (.Values.mirror).sourcesSecret }}
 {{- $_ := set $secrets "sources" . }}
 {{- end }}
 apiVersion: apps/v1
