@@ -231,6 +231,9 @@ pub(crate) async fn run(
             let mirrors =
                 selection.find(&admin, |mirror| mirror.source.promotion.is_some()).await?;
             status::print_splits(&mirrors);
+            print_note(
+                "This ends the watch for late records and offsets at the source, which looks only every five seconds.",
+            );
             change(&admin, &request(MirrorAction::Forget, &names(&mirrors)), "is an ordinary topic")
                 .await
         }

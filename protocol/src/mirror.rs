@@ -94,7 +94,7 @@ message! {
         policy_end: Offset = Offset(0), 0..;
         /// Whether the copied offsets of groups wait for this partition. Then it has all that those
         /// groups had written. That is not so during its first copy, and after a halt. It stays set
-        /// after a failover, and then stops the copies.
+        /// after a failover, and stops the copies until the source follows this cluster.
         is_awaited: bool = false, 0..;
         /// The source had deleted the records below this offset before the copied offsets of groups were read.
         /// So this cluster has what those groups have made of them. Trims end here.

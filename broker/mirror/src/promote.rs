@@ -118,6 +118,7 @@ impl Promote<'_> {
         }
         let names = following(&mirrors);
         let topics: Vec<_> = names.iter().map(String::as_str).collect();
+        self.check_directions(&mirrors).await?;
         let mut fence = None;
         if let Some(first) = topics.first() {
             let ends = self.retry(|| self.source_offsets(&mirrors, Edge::LogEnd)).await?;
@@ -198,6 +199,32 @@ impl Promote<'_> {
 
     async fn describe(&self, names: &[String]) -> Result<Vec<MirrorDescription>, Obstacle> {
         describe(&self.own.client().admin(), names).await
+    }
+
+    /// The source must have the original of each mirror, and must still follow each reversed topic.
+    async fn check_directions(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
+        // Kafka has no mirrors. If varve does not respond, it still refuses to fence one.
+        let Ok(theirs) = self.source.client().admin().describe_mirrors().await else {
+            return Ok(());
+        };
+        let followed = BTreeSet::from_iter(following(&theirs.mirrors));
+        for MirrorDescription { name, source, .. } in mirrors {
+            match (source.promotion, followed.contains(name)) {
+                (None, true) => {
+                    return Err(Obstacle::fatal(format_args!(
+                        "the source of {name} is a mirror too; promote it there first, or mirror its original"
+                    )));
+                }
+                (Some(Promotion::Reversed), false) if self.reverse_as.is_none() => {
+                    return Err(Obstacle::fatal(format_args!(
+                        "{name} was promoted earlier, and its source has taken it back or deleted it; \
+                         varve mirror resync makes it a mirror again"
+                    )));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// The lag must be small, and no transaction from before `ends` may be open: it would prolong the fence.
@@ -381,13 +408,25 @@ impl Promote<'_> {
         Ok(())
     }
 
-    /// A mirror that has begun later than its source must have what the groups still read.
+    /// A mirror must have all records from where it has begun, and what the groups still read.
     async fn check_starts(
         &self,
         mirrors: &[MirrorDescription],
         groups: &[GroupOffsets],
     ) -> Result<(), Obstacle> {
         let missing = self.missing_starts(unpromoted(mirrors)).await?;
+        for (_, name, partition) in partitions(mirrors) {
+            if let Some(missing) =
+                missing.get(&name).filter(|missing| missing.end > partition.state.missed_start)
+            {
+                return Err(Obstacle::fatal(format_args!(
+                    "the source has undone a trim, and only it has the offsets {} to {} of {name}; trim them there, \
+                     or delete the mirror and start it again",
+                    missing.start,
+                    missing.end.0 - 1
+                )));
+            }
+        }
         for group in groups {
             for (name, committed) in group.offsets.iter().flatten() {
                 if missing

@@ -8,7 +8,7 @@ use varve_client::mirror::Promotion;
 use varve_inspect::units::{plural, span};
 use varve_mirror::{Note, Promote, PromoteError, Source, Stage, aborted_at_cut};
 
-use super::status::{lag, lag_ms, print_conflicts};
+use super::status::{describe, lag, lag_ms, print_sources};
 use super::{Selection, SourceLogin, names, one_source};
 use crate::bench::parse_duration;
 use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
@@ -79,7 +79,14 @@ pub(super) async fn promote(client: Client, arguments: &PromoteArgs) -> Result<(
         let fence = fence.map_or("without a fence".to_owned(), |fence| format!("with {fence}"));
         return print_text(&format!("{} can be promoted {fence}", plural(topics.len(), "topic")));
     }
-    promote.run().await.map_err(explain)?;
+    tokio::select! {
+        promoted = promote.run() => promoted.map_err(explain)?,
+        Ok(()) = tokio::signal::ctrl_c() => {
+            return Err(CliError::failed("the promotion is interrupted").help(
+                "the source may stay fenced; repeat the command, or lift the fence with varve mirror unfence",
+            ));
+        }
+    };
     let result = match arguments.reverse {
         Some(_) => "is promoted, and its former source follows it",
         None => "is promoted",
@@ -148,8 +155,7 @@ pub(super) async fn fail_over(
         mirrors.iter().filter(|mirror| mirror.source.promotion.is_none()).collect();
     if !following.is_empty() {
         following.iter().for_each(|mirror| print_risks(mirror));
-        let sources = admin.describe_mirrors().await?.sources;
-        sources.iter().filter(|found| found.name == source.name).for_each(print_conflicts);
+        print_sources(&describe(&admin, &names(&mirrors)).await?.sources);
         print_note(
             "Transactions are not atomic across a failover: one may be complete in a partition, and missing in another.",
         );

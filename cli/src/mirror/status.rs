@@ -226,9 +226,9 @@ pub(super) fn print_splits(mirrors: &[MirrorDescription]) -> bool {
 }
 
 /// Prints the rules of the sources, and what delays their rounds. Returns whether offsets are too old.
-fn print_sources(sources: &[SourceDescription]) -> bool {
+pub(super) fn print_sources(sources: &[SourceDescription]) -> bool {
     let mut has_fault = false;
-    for source @ SourceDescription { name, patterns, sync } in sources {
+    for SourceDescription { name, patterns, sync } in sources {
         for pattern in patterns {
             print_note(&format!("{name}: future topics that match {pattern} are mirrored"));
         }
@@ -236,7 +236,11 @@ fn print_sources(sources: &[SourceDescription]) -> bool {
         for failure in lasting_failures(sync) {
             print_note(&format!("warning: {name}: {failure}"));
         }
-        print_conflicts(source);
+        for group in &sync.conflicts {
+            print_note(&format!(
+                "warning: {name}: group {group:?} has committed here, and is further at the source"
+            ));
+        }
         if sync.offsets_age_ms >= OFFSETS_AGE_MS_MAX {
             print_note(&format!(
                 "error: {name}: the copied offsets of groups are {} old",
@@ -246,15 +250,6 @@ fn print_sources(sources: &[SourceDescription]) -> bool {
         }
     }
     has_fault
-}
-
-pub(super) fn print_conflicts(source: &SourceDescription) {
-    for group in source.sync.iter().flat_map(|sync| &sync.conflicts) {
-        print_note(&format!(
-            "warning: {}: group {group:?} has committed here, and is further at the source",
-            source.name
-        ));
-    }
 }
 
 fn lasting_failures(sync: &SyncProgress) -> impl Iterator<Item = String> {

@@ -6,8 +6,8 @@ use varve_metadata::record::{
 };
 use varve_metadata::topic_config::{
     AlterError, BACKUP_DEFAULT, BACKUP_ENABLE, ConfigEdit, ConfigLayers, ConfigMap, ConfigScope,
-    MAINTENANCE, MIN_INSYNC_REPLICAS, REMOTE_ENABLE, REMOTE_URL, StaticConfig, UNDO_RETENTION,
-    alter_broker_configs, alter_group_configs, alter_topic_configs, broker_config,
+    MAINTENANCE, MIN_INSYNC_REPLICAS, READ_ONLY, REMOTE_ENABLE, REMOTE_URL, StaticConfig,
+    UNDO_RETENTION, alter_broker_configs, alter_group_configs, alter_topic_configs, broker_config,
 };
 use varve_metadata::{
     CONSUMER_OFFSETS, InvalidTopicName, MetadataImage, PartitionImage, TRANSACTION_STATE,
@@ -120,6 +120,8 @@ pub enum ConfigError {
     Mirror { topic: String, setting: String },
     #[error("A mirror cannot be tiered. It is in the backups, unless backup.enable is false.")]
     TieredMirror,
+    #[error("Topic {0} is a mirror, and read.only would not stop its copy. Promote it first.")]
+    ReadOnlyMirror(String),
     /// An edit is rejected.
     #[error(transparent)]
     Rejected(#[from] AlterError),
@@ -144,9 +146,10 @@ impl ConfigError {
             | Self::FixedPartitionCount(..)
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
             Self::CompactionAfterTiering => ErrorCode::InvalidConfig,
-            Self::Protected { .. } | Self::Mirror { .. } | Self::TieredMirror => {
-                ErrorCode::PolicyViolation
-            }
+            Self::Protected { .. }
+            | Self::Mirror { .. }
+            | Self::TieredMirror
+            | Self::ReadOnlyMirror(_) => ErrorCode::PolicyViolation,
             Self::Rejected(error) => error.code(),
             Self::Unavailable(code, _) => *code,
         }
@@ -162,6 +165,10 @@ fn check_mirror(
     for (name, value) in changes.filter(|_| topic.is_mirror()) {
         if name == REMOTE_ENABLE && value.as_deref() == Some("true") {
             return Err(ConfigError::TieredMirror);
+        }
+        // A promotion in a third cluster would take it for a fence.
+        if name == READ_ONLY && value.as_deref() == Some("true") {
+            return Err(ConfigError::ReadOnlyMirror(topic.name.to_string()));
         }
         if mirrored_settings().any(|key| key == name) {
             return Err(ConfigError::Mirror {

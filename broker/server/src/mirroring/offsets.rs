@@ -270,7 +270,7 @@ impl OffsetRound<'_> {
                         continue;
                     }
                     return Err(Failure::Request(format!(
-                        "{name} has failed over, and may lack what groups have written; `varve mirror forget` accepts that"
+                        "{name} has failed over, and may lack what groups have written; `varve mirror forget`, or `resync` at the source, accepts that"
                     )));
                 }
                 let partition = Awaited {

@@ -196,6 +196,7 @@ pub(crate) async fn sync_now(
         request.groups.iter().filter(|_| request.topics.is_empty()).collect();
     for name in names.into_iter().filter(|name| !OffsetRound::is_idle(&image, name)) {
         let failed = |activity, failure| format!("failed to {activity} from {name}: {failure}");
+        on_wait(Failure::Request(format!("{name} does not respond")));
         let source =
             async { broker.mirrors.sources.read(name).await?.settings.connect().await }.await;
         let source = match source {

@@ -258,7 +258,9 @@ fn clients_cannot_change_a_mirror() {
             grown.unwrap().remove(0).1.unwrap_err().code(),
             Some(ErrorCode::PolicyViolation)
         );
-        for (name, value) in [("retention.ms", "1"), ("cleanup.policy", "compact")] {
+        for (name, value) in
+            [("retention.ms", "1"), ("cleanup.policy", "compact"), ("read.only", "true")]
+        {
             let change = [ConfigChange::set(name, value)];
             let changed = sites.admin.alter_config(&orders(), &change, false).await;
             assert_eq!(changed.unwrap_err().code(), Some(ErrorCode::PolicyViolation));

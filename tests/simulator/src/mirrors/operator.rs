@@ -178,8 +178,8 @@ impl Run {
         for (site, partition) in self.mirrors() {
             let state = site.mirror(partition).expect("it is a mirror");
             let Some((cut, offset)) = state.cut.zip(state.cut_offset()) else { continue };
-            model.cuts.entry(partition).or_default().insert(cut.epoch, offset.0);
-            if model.has_failed_over && site.id == SiteId::West {
+            let known = model.cuts.entry(partition).or_default().insert(cut.epoch, offset.0);
+            if known.is_none() && model.has_failed_over && site.id == SiteId::West {
                 let is_doubtful = state.is_unverified() || state.halt.is_some();
                 model.doubtful.extend(is_doubtful.then_some(partition));
                 model.may_lack_output |= partition == OUTPUT && !state.is_awaited;

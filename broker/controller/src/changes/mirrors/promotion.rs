@@ -109,7 +109,8 @@ pub(super) fn forget(planning: &mut Planning<'_>, name: &str) -> Result<(), Mirr
     Ok(())
 }
 
-/// The source has the records after the cut in another topic now, if it had any.
+/// The source has the records after the cut in another topic now, if it had any. Its groups write no more
+/// output to this one, so their offsets no longer wait for it.
 pub(super) fn on_reversed(
     planning: &mut Planning<'_>,
     topic_id: TopicId,
@@ -123,6 +124,7 @@ pub(super) fn on_reversed(
             |cut| MirrorCut { stray_start: Offset(0), stray_end: Offset(0), ..cut };
         change_all(planning, &topic, |state| MirrorState {
             cut: state.cut.map(without_strays),
+            is_awaited: false,
             ..state
         });
     }

@@ -10,12 +10,13 @@ use varve_client::manage_mirrors::{FROM_END, ManageMirrorsRequest, MirrorAction,
 use varve_client::mirror::MirrorOptions;
 use varve_client::{
     CommitPolicy, ConfigChange, ErrorCode, IsolationLevel, NewTopic, OffsetReset, OffsetSpec,
-    ProducerRecord, TopicPartition,
+    ProducerRecord, TopicPartition, Undo,
 };
 use varve_mirror::{
     Note, Promote, PromoteError, Source, Stage, aborted_at_cut, fail_over, find_reading_group,
     unfence,
 };
+use varve_protocol::history::OperationId;
 use varve_protocol::messages::ProduceRequest;
 use varve_protocol::messages::produce::{PartitionProduceData, TopicProduceData};
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
@@ -349,6 +350,51 @@ fn a_promotion_applies_the_last_trim() {
 }
 
 #[test]
+fn a_promotion_fails_if_the_source_has_undone_a_trim() {
+    with_sites(&[], async |sites| {
+        send(&sites.producer, 0..5).await;
+        sites.order(MirrorAction::Start).await;
+        sites.check_equal(false).await;
+        sites.trim(3).await;
+        sleep(15 * SECOND).await;
+        let trim = OperationId(sites.source.newest_image().unwrap().history().next_id().0 - 1);
+        sites.client.admin().undo(&Undo::of(trim)).await.unwrap();
+        sleep(SECOND).await;
+        let error = sites.promote().await.unwrap_err();
+        assert!(error.to_string().contains("only it has the offsets 0 to 2"), "{error}");
+        sites.trim(3).await;
+        sites.promote().await.unwrap();
+    });
+}
+
+/// No fence stops a mirror, and its original may have more records.
+#[test]
+fn the_mirror_of_a_mirror_is_promoted_after_that() {
+    with_sites(&[], async |sites| {
+        sites.order(MirrorAction::Start).await;
+        let third = TestCluster::builder().seed(2_000).brokers(1);
+        let third = third.source("east", sites.target.client_builder()).start().await;
+        let own = Source::new(third.client().await);
+        let started =
+            own.client().admin().manage_mirrors(None, &request(MirrorAction::Start)).await;
+        assert_eq!(started.unwrap().findings, []);
+        let promote = Promote {
+            own: &own,
+            source: &Source::new(sites.target.client().await),
+            topics: &["orders".to_owned()],
+            sets_fence: false,
+            reverse_as: None,
+            timeout: 10 * SECOND,
+            on_note: &|_| (),
+        };
+        let error = promote.run().await.unwrap_err();
+        assert!(error.to_string().contains("is a mirror too"), "{error}");
+        sites.promote().await.unwrap();
+        promote.run().await.unwrap();
+    });
+}
+
+#[test]
 fn a_promotion_names_a_group_that_is_left_out() {
     with_sites(&[], async |sites| {
         send(&sites.producer, 0..3).await;
@@ -440,13 +486,17 @@ fn a_producer_finds_the_new_topic_after_a_resync() {
         let all =
             ManageMirrorsRequest { topics: Vec::new(), validate_only: true, ..resync.clone() };
         assert_eq!(admin.manage_mirrors(None, &all).await.unwrap().topics, [""; 0]);
+        sites.wait_for("a round", |partitions| partitions[0].state.is_awaited).await;
         sites.fail_over().await;
         assert_eq!(admin.manage_mirrors(None, &all).await.unwrap().topics, ["orders"]);
         let findings = admin.manage_mirrors(None, &resync).await.unwrap().findings;
         assert!(findings.iter().all(|finding| !finding.is_error), "{findings:?}");
-        sleep(10 * SECOND).await;
+        sites.wait_for("the reversal", |partitions| !partitions[0].state.is_awaited).await;
+        sleep(5 * SECOND).await;
         let mirrors = admin.describe_mirrors().await.unwrap().mirrors;
         fail_over(&admin, &mirrors, 30 * SECOND).await.unwrap();
+        let error = sites.promote().await.unwrap_err();
+        assert!(error.to_string().contains("taken it back"), "{error}");
 
         let record = || ProducerRecord::new("orders", "again");
         let rejected = sites.producer.send(record()).await.unwrap_err();
