@@ -274,6 +274,10 @@ impl WaitArgs {
 }
 
 impl Selection {
+    fn has_source(&self, mirror: &MirrorDescription) -> bool {
+        self.source.as_ref().is_none_or(|name| *name == mirror.source.name)
+    }
+
     /// The named mirrors. With `--all`, those that meet a condition.
     async fn find(
         &self,
@@ -281,9 +285,7 @@ impl Selection {
         is_wanted: impl Fn(&MirrorDescription) -> bool,
     ) -> Result<Vec<MirrorDescription>, CliError> {
         let mut mirrors = status::describe(admin, &self.topics).await?.mirrors;
-        mirrors.retain(|mirror| !self.all || is_wanted(mirror));
-        mirrors
-            .retain(|mirror| self.source.as_ref().is_none_or(|name| *name == mirror.source.name));
+        mirrors.retain(|mirror| !self.all || (self.has_source(mirror) && is_wanted(mirror)));
         match mirrors.is_empty() {
             true => Err(CliError::failed("the command applies to no mirror")
                 .help("varve mirror status lists them")),

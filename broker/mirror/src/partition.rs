@@ -280,7 +280,7 @@ impl PartitionMirror {
         if wanted > local.first_offset && sabotage::is_on(Sabotage::TrimAllRecords) {
             return Some(local.high_watermark);
         }
-        self.waiting_trim.take_if(|(start, _)| *start <= local.first_offset);
+        self.waiting_trim.take_if(|(start, _)| wanted.min(*start) <= local.first_offset);
         if wanted <= local.first_offset {
             return None;
         }

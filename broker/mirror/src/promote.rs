@@ -21,7 +21,7 @@ use varve_protocol::messages::describe_mirrors::{
     MirrorDescription, MirrorHealth, MirrorPartition,
 };
 use varve_protocol::messages::manage_mirrors::{MirrorAction, TOPICS_MAX};
-use varve_protocol::mirror::Promotion;
+use varve_protocol::mirror::{MirrorState, Promotion};
 use varve_protocol::vocabulary::{Offset, PartitionIndex};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -170,7 +170,10 @@ impl Promote<'_> {
         let admin = self.own.client().admin();
         let mut ends = Offsets::new();
         if !mirrors.is_empty() {
-            ends = self.retry(|| self.drain(&names, fence)).await.map_err(at(stage))?;
+            // Retention continues behind the fence, so the trims must end somewhere.
+            let starts = self.retry(|| self.source_offsets(&mirrors, Edge::Start)).await;
+            let starts = starts.map_err(at(stage))?;
+            ends = self.retry(|| self.drain(&names, fence, &starts)).await.map_err(at(stage))?;
             let committed = self.retry(|| commit(&admin, &mirrors, Promotion::Planned)).await;
             committed.map_err(at(Stage::Committing))?;
         }
@@ -246,7 +249,12 @@ impl Promote<'_> {
     }
 
     /// One attempt to get all records and offsets of the fenced source. Returns its ends.
-    async fn drain(&self, names: &[String], fence: Option<Fence>) -> Result<Offsets, Obstacle> {
+    async fn drain(
+        &self,
+        names: &[String],
+        fence: Option<Fence>,
+        starts: &Offsets,
+    ) -> Result<Offsets, Obstacle> {
         let mirrors = self.describe(names).await?;
         if sabotage::is_on(Sabotage::PromoteWithoutWaiting) {
             return Ok(Offsets::new());
@@ -274,7 +282,7 @@ impl Promote<'_> {
             QUIET_TIME
         });
         if !sabotage::is_on(Sabotage::PromoteWithoutOffsets) {
-            self.copy_last_changes(&mirrors).await?;
+            self.copy_last_changes(&mirrors, starts).await?;
         }
         if let Some(fence) = fence
             && !fence.is_set(self.source, &Vec::from_iter(names.iter().map(String::as_str))).await?
@@ -290,18 +298,17 @@ impl Promote<'_> {
         }
     }
 
-    /// Has the brokers copy the offsets that differ, and follow the trims that wait for them.
-    async fn copy_last_changes(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
-        let (starts, groups) = tokio::join!(
-            biased;
-            self.source_offsets(mirrors, Edge::Start),
-            self.read_groups(unpromoted(mirrors))
-        );
-        let (starts, groups) = (starts?, groups?);
+    /// Has the brokers copy the offsets that differ, and follow the trims up to `starts`.
+    async fn copy_last_changes(
+        &self,
+        mirrors: &[MirrorDescription],
+        starts: &Offsets,
+    ) -> Result<(), Obstacle> {
+        let groups = self.read_groups(unpromoted(mirrors)).await?;
         let untrimmed = partitions(mirrors).find(|(_, name, partition)| {
             partition.progress.as_ref().map(|progress| &progress.start) < starts.get(name)
         });
-        // A round waits for all mirrors of the source. Stopped applications need none.
+        // A round waits for all mirrors of the source. Without a change, none is needed.
         if untrimmed.is_some() || !compare_offsets(self.own, &groups).await?.is_empty() {
             self.copy_groups(mirrors, &groups).await?;
         }
@@ -416,11 +423,11 @@ impl Promote<'_> {
     ) -> Result<(), Obstacle> {
         let missing = self.missing_starts(unpromoted(mirrors)).await?;
         for (_, name, partition) in partitions(mirrors) {
-            if let Some(missing) =
-                missing.get(&name).filter(|missing| missing.end > partition.state.missed_start)
-            {
+            let MirrorState { missed_start, start, .. } = partition.state;
+            let is_chosen = |missing: &&Range<Offset>| [missed_start, start] == [missing.end; 2];
+            if let Some(missing) = missing.get(&name).filter(|missing| !is_chosen(missing)) {
                 return Err(Obstacle::fatal(format_args!(
-                    "the source has undone a trim, and only it has the offsets {} to {} of {name}; trim them there, \
+                    "only the source has the offsets {} to {} of {name}, as after the undo of a trim; trim them there, \
                      or delete the mirror and start it again",
                     missing.start,
                     missing.end.0 - 1

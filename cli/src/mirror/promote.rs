@@ -93,7 +93,9 @@ pub(super) async fn promote(client: Client, arguments: &PromoteArgs) -> Result<(
     };
     topics.iter().try_for_each(|topic| print_text(&format!("{topic} {result}")))?;
     // A rule can start a mirror during the promotion.
-    match admin.describe_mirrors().await?.mirrors.into_iter().find(is_following) {
+    let is_new =
+        |mirror: &MirrorDescription| is_following(mirror) && arguments.selection.has_source(mirror);
+    match admin.describe_mirrors().await?.mirrors.into_iter().find(is_new) {
         Some(new) if arguments.selection.all => {
             Err(CliError::failed(format!("{} is a new mirror, and is not promoted", new.name))
                 .help("repeat the command"))

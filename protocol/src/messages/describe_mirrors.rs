@@ -152,10 +152,10 @@ impl MirrorPartition {
     }
 
     /// Whether it has followed a trim before this cluster had what the groups had made of those records.
+    /// Only its leader knows that.
     #[must_use]
     pub fn has_early_trim(&self) -> bool {
-        let start = self.progress.as_ref().map_or(self.state.start, |progress| progress.start);
-        start > self.state.trim_end
+        self.progress.as_ref().is_some_and(|progress| progress.start > self.state.trim_end)
     }
 
     /// What is wrong and what to do, if it needs an operator.

@@ -79,3 +79,23 @@ fn a_topic_is_checked_copied_and_verified() {
     assert!(page(&target).contains("correct the file of the source"), "{}", page(&target));
     assert_eq!(target.metric(r#"varve_mirror_partitions{source="east",state="halted"}"#), 1);
 }
+
+#[test]
+fn the_mirrors_of_each_source_end_on_their_own() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str| folder.path().join(format!("{name}.properties"));
+    let sources_dir = format!("\"{}\"", folder.path().display());
+    let target = BrokerProcess::temporary(&[("mirror.sources_dir", &sources_dir)]);
+    let _sources = ["east", "north"].map(|name| {
+        let source = BrokerProcess::temporary(&[]);
+        fs::write(file(name), format!("bootstrap.servers={}\n", source.address())).unwrap();
+        source.connect().create_topic(name, 1, &[]).unwrap();
+        check(&target, &format!("mirror start {name} {name} --no-wait"), 0, "follows its source");
+        source
+    });
+    check(&target, "mirror failover --all --yes", 2, "use --all --source NAME");
+    let promote =
+        format!("mirror promote --all --source east --source-config {}", file("east").display());
+    check(&target, &promote, 0, "east is promoted");
+    check(&target, "mirror failover --all --source north --yes", 0, "north takes records");
+}

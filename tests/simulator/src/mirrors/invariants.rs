@@ -310,7 +310,7 @@ pub(super) async fn trimmed_input_has_output(run: &Run) -> CheckResult {
 /// Invariant 8.
 fn keeps_untrimmed_records(model: &Model, partition: Partition, log: &Log) -> CheckResult {
     let trim = if partition == TRIMMED { model.trim } else { 0 };
-    match log.start > trim && partition != COMPACTED {
+    match log.start > trim {
         true => violated(NO_HARM, format!("{partition:?} starts at {}", log.start)),
         false => Ok(()),
     }

@@ -361,7 +361,7 @@ fn a_promotion_fails_if_the_source_has_undone_a_trim() {
         sites.client.admin().undo(&Undo::of(trim)).await.unwrap();
         sleep(SECOND).await;
         let error = sites.promote().await.unwrap_err();
-        assert!(error.to_string().contains("only it has the offsets 0 to 2"), "{error}");
+        assert!(error.to_string().contains("0 to 2 of orders-0, as after the undo"), "{error}");
         sites.trim(3).await;
         sites.promote().await.unwrap();
     });
