@@ -14,7 +14,7 @@ const ACLS_MAX: usize = 100_000;
 /// cluster, and the fence.
 ///
 /// A pattern is replaced with an ACL for each of `topics` that it covers. Otherwise it would also cover
-/// local topics, and new mirrors before their denials arrive.
+/// local topics.
 ///
 /// # Errors
 /// They are too many.

@@ -29,8 +29,8 @@ variants! {
         8 => Await { topic_id: TopicId, partition: PartitionIndex },
         /// The source of a promoted partition has records at these offsets.
         9 => Strays { topic_id: TopicId, partition: PartitionIndex, start: Offset, end: Offset },
-        /// Removes only copies from this source.
-        10 => Acls { source: String, added: Vec<Acl>, removed: Vec<Acl> },
+        /// Removes only copies from this source. The `adopted` ACLs exist here, and become copies.
+        10 => Acls { source: String, added: Vec<Acl>, removed: Vec<Acl>, adopted: Vec<Acl> },
         11 => AddRule { rule: MirrorRule },
         12 => RemoveRule { pattern: String },
         /// The source of a promoted topic has a mirror of it.

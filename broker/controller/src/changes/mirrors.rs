@@ -11,7 +11,7 @@ use varve_metadata::record::{
 };
 use varve_metadata::topic_config::{ConfigEdit, alter_topic_configs};
 use varve_metadata::{MetadataImage, TopicImage};
-use varve_protocol::acl::Acl;
+use varve_protocol::acl::{Acl, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::{Action, DropReason, OperationState};
 use varve_protocol::messages::alter_mirrors::{MirrorEdit, MirrorStart};
@@ -176,7 +176,9 @@ fn plan_edit(
                 }
             })
         }
-        MirrorEdit::Acls { source, added, removed } => copy_acls(planning, &source, added, removed),
+        MirrorEdit::Acls { source, added, removed, adopted } => {
+            copy_acls(planning, &source, added, removed, adopted)
+        }
         MirrorEdit::AddRule { rule } => add_rule(planning, rule),
         MirrorEdit::RemoveRule { pattern } => {
             let is_removed = remove_rules(planning, |rule| rule.pattern == pattern);
@@ -320,6 +322,7 @@ fn copy_acls(
     source: &str,
     mut added: Vec<Acl>,
     mut removed: Vec<Acl>,
+    mut adopted: Vec<Acl>,
 ) -> Result<(), MirrorError> {
     // A promotion has ended the copies since they were read.
     if !copies_acls(planning.image, source) {
@@ -328,12 +331,21 @@ fn copy_acls(
     planning.reason = format!("the source {source} has changed its ACLs");
     let security = planning.image.security();
     removed.retain(|acl| security.copied_acls.get(acl).is_some_and(|known| known == source));
-    added.retain(|acl| !security.acls.contains(acl));
+    let is_covered = |acl: &Acl| {
+        let topic = planning.image.topic(&acl.name).filter(|topic| topic.is_mirror());
+        let mirror = topic.and_then(|topic| topic.source.as_deref());
+        acl.resource_type != ResourceType::Topic
+            || mirror.is_some_and(|mirror| mirror.name == source && mirror.options.copies_acls)
+    };
+    added.retain(|acl| is_covered(acl) && !security.acls.contains(acl));
+    adopted.retain(|acl| {
+        is_covered(acl) && security.acls.contains(acl) && !security.copied_acls.contains_key(acl)
+    });
     delete_acls(planning, removed);
     let results = CreateAcls(added.clone()).plan_unlimited(planning);
     let created = added.into_iter().zip(&results).filter(|(_, result)| result.is_ok());
-    let mark = |(acl, _)| MirrorAclRecord { source: source.to_owned(), acl }.into();
-    planning.apply(created.map(mark).collect());
+    let mark = |acl| MirrorAclRecord { source: source.to_owned(), acl }.into();
+    planning.apply(created.map(|(acl, _)| acl).chain(adopted).map(mark).collect());
     Ok(results.into_iter().collect::<Result<(), _>>()?)
 }
 

@@ -7,10 +7,11 @@
 //! - `local_side`: reads the mirror for a verification.
 //! - `cuts`: finishes the promotion of a partition.
 //! - `starts`: plans new mirrors.
-//! - `sync`: the rounds of the controller, which copy `offsets` and `settings`, and find `strays`.
+//! - `sync`: the rounds of the controller, which copy `offsets`, `settings` and `acls`, and find `strays`.
 //! - `edits`: sends changes to the controller.
 //! - `report`: what operators see.
 
+mod acls;
 mod cuts;
 mod edits;
 mod follow;

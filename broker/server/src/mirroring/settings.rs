@@ -1,22 +1,17 @@
-//! Gives mirrors the settings and the ACLs of their source.
+//! Gives mirrors the settings of their source.
 
 use std::collections::BTreeSet;
 
 use varve_client::{OffsetSpec, TopicPartition};
 use varve_metadata::TopicImage;
 use varve_metadata::topic_config::{ConfigEdit, ConfigMap, alter_topic_configs};
-use varve_mirror::{Failure, Source, choose_acls, choose_settings, is_compacted};
-use varve_protocol::acl::Permission;
+use varve_mirror::{Failure, Source, choose_settings, is_compacted};
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
 use varve_protocol::mirror::CLEANUP_SETTINGS;
 use varve_protocol::vocabulary::Offset;
 
 use super::edits::commit_edits;
 use crate::broker::Broker;
-use crate::security::AclMode;
-
-/// The ACLs that one round adds, and those that it removes.
-const ACL_CHANGES_MAX: usize = 10_000;
 
 /// What a round does about settings.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,46 +96,4 @@ pub(super) fn remove_rejected(broker: &Broker, settings: &mut ConfigMap) -> Vec<
         checked.map_err(|error| rejected.push((name.clone(), error.to_string()))).is_ok()
     });
     rejected
-}
-
-/// Does not need the source if no mirror takes its ACLs.
-///
-/// # Errors
-/// Nothing is removed after a failed listing.
-pub(super) async fn copy_acls(
-    broker: &Broker,
-    source: Result<&Source, Failure>,
-    name: &str,
-) -> Result<(), Failure> {
-    // The first ACL would lock out all clients, and no administrator could delete it.
-    if broker.security.acl_mode() == AclMode::Off {
-        return Ok(());
-    }
-    let image = broker.metadata.image();
-    let copying = image
-        .mirrors_of(name)
-        .filter(|(topic, mirror)| topic.is_mirror() && mirror.options.copies_acls);
-    let copying: Vec<_> = copying.map(|(_, mirror)| mirror).collect();
-    let Some(first) = copying.first() else { return Ok(()) };
-    let source = source?;
-    let originals = source.acls().await?;
-    if source.locate(&[]).await?.cluster_id != first.cluster_id {
-        return Err(Failure::OtherCluster);
-    }
-    let wanted = choose_acls(&originals, &copying.iter().map(|mirror| &*mirror.topic).collect())?;
-    let security = image.security();
-    let mut added: Vec<_> =
-        wanted.iter().filter(|acl| !security.acls.contains(acl)).cloned().collect();
-    let removed =
-        security.copied_acls.iter().filter(|(acl, known)| *known == name && !wanted.contains(acl));
-    let mut removed: Vec<_> = removed.map(|(acl, _)| acl.clone()).collect();
-    // If they need several rounds, no user gains a right in between.
-    added.sort_by_key(|acl| acl.permission != Permission::Deny);
-    removed.sort_by_key(|acl| acl.permission == Permission::Deny);
-    added.truncate(ACL_CHANGES_MAX);
-    removed.truncate(ACL_CHANGES_MAX);
-    if added.is_empty() && removed.is_empty() {
-        return Ok(());
-    }
-    commit_edits(broker, vec![MirrorEdit::Acls { source: name.to_owned(), added, removed }]).await
 }

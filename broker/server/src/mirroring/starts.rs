@@ -9,7 +9,7 @@ use varve_metadata::{MetadataImage, check_topic_name, is_internal_topic};
 use varve_mirror::{
     Failure, GroupFilter, Inspection, Source, choose_acls, compile_pattern, inspect, is_compacted,
 };
-use varve_protocol::acl::{ANY_USER, USER_PREFIX};
+use varve_protocol::acl::{ANY_USER, ROLE_PREFIX, USER_PREFIX};
 use varve_protocol::codec::Text;
 use varve_protocol::messages::ManageMirrorsRequest;
 use varve_protocol::messages::alter_mirrors::{MirrorEdit, MirrorStart};
@@ -18,13 +18,14 @@ use varve_protocol::messages::manage_mirrors::{MirrorAction, MirrorFinding, TOPI
 use varve_protocol::mirror::{MirrorOptions, MirrorRule, MirrorSource, Promotion};
 use varve_protocol::vocabulary::TopicId;
 
+use super::acls::plan_first_acls;
 use super::edits::commit_edits;
 use super::settings::remove_rejected;
 use crate::broker::Broker;
 
 /// A check connects to all brokers of a source at once.
 const SOURCE_BROKERS_MAX: usize = 1_000;
-/// The users that a warning names.
+/// The users or roles that a warning names.
 const LISTED_USERS_MAX: usize = 10;
 
 /// What a request would do.
@@ -93,6 +94,7 @@ pub(crate) async fn plan_starts(
             Err(error) => plan.findings.push(finding(name, true, &error)),
         }
     }
+    let acls = plan_acls(broker, source, request, &plan.edits).await?;
     if request.action == MirrorAction::Start && request.validate_only {
         plan.findings.extend(check_groups(source, &sources).await);
         plan.findings.extend(check_sizes(broker, source, &located.brokers, &plan.edits).await);
@@ -100,7 +102,28 @@ pub(crate) async fn plan_starts(
             plan.findings.extend(check_acls(broker, source, request).await);
         }
     }
+    plan.edits.extend(acls);
     Ok(plan)
+}
+
+/// The edit for the ACLs of these starts, with the first topic.
+async fn plan_acls(
+    broker: &Broker,
+    source: &Source,
+    request: &ManageMirrorsRequest,
+    starts: &[(String, MirrorEdit)],
+) -> Result<Option<(String, MirrorEdit)>, Failure> {
+    let mirrors = starts.iter().filter_map(|(_, edit)| match edit {
+        MirrorEdit::Start { source, .. } | MirrorEdit::Reverse { source, .. } => {
+            Some(source.clone())
+        }
+        _ => None,
+    });
+    let has_replaced = request.action != MirrorAction::Start;
+    let planned = plan_first_acls(broker, source, &Vec::from_iter(mirrors), has_replaced).await;
+    let edit = planned
+        .map_err(|failure| Failure::Request(format!("failed to read the ACLs: {failure}")))?;
+    Ok(edit.map(|edit| (starts[0].0.clone(), edit)))
 }
 
 /// One topic that the source can serve.
@@ -286,6 +309,17 @@ async fn check_acls(
         let listed = Vec::from_iter(missing.iter().take(LISTED_USERS_MAX));
         let text = format!(
             "passwords cannot be copied, and {} users of the ACLs have none here, such as {listed:?}",
+            missing.len()
+        );
+        findings.push(finding("", false, &text));
+    }
+    let roles = wanted.iter().filter_map(|acl| acl.principal.strip_prefix(ROLE_PREFIX));
+    let missing: BTreeSet<_> =
+        roles.filter(|role| !image.security().roles.contains_key(*role)).collect();
+    if !missing.is_empty() {
+        let listed = Vec::from_iter(missing.iter().take(LISTED_USERS_MAX));
+        let text = format!(
+            "roles are not copied, so the ACLs of {} roles allow and deny nothing here, such as {listed:?}",
             missing.len()
         );
         findings.push(finding("", false, &text));

@@ -13,10 +13,11 @@ use varve_protocol::messages::manage_mirrors::MirrorFinding;
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
 
+use super::acls::copy_acls;
 use super::follow::Following;
 use super::note_result;
 use super::offsets::{OffsetRound, Scope};
-use super::settings::{SettingsRound, copy_acls, copy_settings};
+use super::settings::{SettingsRound, copy_settings};
 use super::starts::{apply_rules, finding};
 use super::strays::Watch;
 use crate::broker::Broker;

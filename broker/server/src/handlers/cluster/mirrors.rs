@@ -111,11 +111,10 @@ async fn manage(
             let image = broker.metadata.load();
             let former = before.topic_id(name).and_then(|id| image.topic_by_id(id));
             if let Some(renamed) = former.filter(|topic| *topic.name != **name) {
-                findings.push(finding(
-                    name,
-                    false,
-                    &format_args!("its former records are in {}", renamed.name),
-                ));
+                let text = format!("its former records are in {}", renamed.name);
+                let note = finding(name, false, &text);
+                // A topic can have several edits.
+                findings.extend((!findings.contains(&note)).then_some(note));
             }
         }
     }

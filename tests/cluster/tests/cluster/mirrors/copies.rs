@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use varve_client::acl::{ANONYMOUS, Acl, AclFilter, Operation, Resource};
+use varve_client::acl::{ANONYMOUS, Acl, AclFilter, Operation, Permission, Resource};
 use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction};
 use varve_client::mirror::MirrorOptions;
 use varve_client::{
-    Admin, CommittedOffset, ConfigChange, ErrorCode, NewTopic, OffsetSpec, ProducerRecord, Secret,
+    Admin, Client, CommittedOffset, ConfigChange, ErrorCode, NewTopic, OffsetSpec, ProducerRecord,
+    Secret,
 };
-use varve_test::simulation::host;
+use varve_mirror::{Promote, Source};
+use varve_test::simulation::{KAFKA_PORT, host};
 use varve_test::{TestCluster, TestClusterBuilder};
 
-use super::{COMPACTED, SECOND, first_partition, offset, orders, request, with_sites};
+use super::{COMPACTED, SECOND, WayBack, first_partition, offset, orders, request, with_sites};
 use crate::send;
 
 pub(super) const GROUP: &str = "billing";
@@ -198,8 +200,7 @@ fn a_revoked_acl_goes_and_local_ones_stay() {
         source_admin.create_topic(NewTopic::new("orders")).await.unwrap();
         source_admin.create_acls(&[kept, revoked, both.clone()]).await.unwrap();
         admin.create_acls(&[both, local]).await.unwrap();
-        let options = MirrorOptions { copies_acls: true, ..Default::default() };
-        let start = ManageMirrorsRequest { options, ..request(MirrorAction::Start) };
+        let start = request_with_acls();
         assert_eq!(admin.manage_mirrors(None, &start).await.unwrap().findings, []);
         let readers = async || {
             sleep(ROUNDS).await;
@@ -217,12 +218,82 @@ fn a_revoked_acl_goes_and_local_ones_stay() {
     });
 }
 
+#[test]
+fn a_mirror_has_its_denials_from_the_start_and_takes_no_acl_of_a_recreated_topic() {
+    varve_test::run(async {
+        let (source, source_admin) = start_with_acls(TestCluster::builder()).await;
+        let target = TestCluster::builder().seed(2).source("east", source.client_builder());
+        let (_target, admin) = start_with_acls(target).await;
+        let right = Acl::allow("User:eve", Operation::Read, Resource::topic("orders"));
+        let denial = [Acl { permission: Permission::Deny, ..right.clone() }];
+        source_admin.create_topic(NewTopic::new("orders")).await.unwrap();
+        source_admin.create_acls(&denial).await.unwrap();
+        admin.manage_mirrors(None, &request_with_acls()).await.unwrap();
+        assert_eq!(admin.describe_acls(&of_eve()).await.unwrap(), denial);
+
+        source_admin.delete_topic("orders").await.unwrap();
+        source_admin.create_topic(NewTopic::new("orders")).await.unwrap();
+        source_admin.delete_acls(&[of_eve()]).await.unwrap();
+        source_admin.create_acls(&[right]).await.unwrap();
+        sleep(ROUNDS).await;
+        assert_eq!(admin.describe_acls(&of_eve()).await.unwrap(), denial);
+    });
+}
+
+/// One topic moves to the west, so each site copies the ACLs of the other.
+#[test]
+fn a_revoked_right_goes_at_both_sites_and_does_not_return() {
+    varve_test::run(async {
+        let way_back = WayBack::default();
+        let to_west =
+            Client::builder(&format!("{}:{KAFKA_PORT}", host(0))).dial_with(way_back.clone());
+        let (east, east_admin) =
+            start_with_acls(TestCluster::builder().source("west", to_west)).await;
+        let west = TestCluster::builder().seed(2).source("east", east.client_builder());
+        let (west, west_admin) = start_with_acls(west).await;
+        way_back.0.set(west.simulation().dialer()).unwrap();
+        let topics = ["orders", "stays"].map(str::to_owned);
+        for topic in &topics {
+            east_admin.create_topic(NewTopic::new(topic)).await.unwrap();
+        }
+        let right = |resource| Acl::allow("User:eve", Operation::Read, resource);
+        let rights = [Resource::topic("orders"), Resource::group(GROUP)].map(right);
+        east_admin.create_acls(&rights).await.unwrap();
+        let start = ManageMirrorsRequest { topics: topics.to_vec(), ..request_with_acls() };
+        west_admin.manage_mirrors(None, &start).await.unwrap();
+        let promote = Promote {
+            own: &Source::new(west.client().await),
+            source: &Source::new(east.client().await),
+            topics: &topics[..1],
+            sets_fence: true,
+            reverse_as: Some("west"),
+            timeout: 30 * SECOND,
+            on_note: &|_| (),
+        };
+        promote.run().await.unwrap();
+        sleep(ROUNDS).await;
+        assert_eq!(west_admin.delete_acls(&[of_eve()]).await.unwrap().len(), 2);
+        sleep(ROUNDS).await;
+        for admin in [&east_admin, &west_admin] {
+            assert_eq!(admin.describe_acls(&of_eve()).await.unwrap(), []);
+        }
+    });
+}
+
+fn request_with_acls() -> ManageMirrorsRequest {
+    let options = MirrorOptions { copies_acls: true, ..Default::default() };
+    ManageMirrorsRequest { options, ..request(MirrorAction::Start) }
+}
+
+fn of_eve() -> AclFilter {
+    AclFilter { principal: Some("User:eve".to_owned()), ..AclFilter::default() }
+}
+
 /// The first ACL would turn enforcement on, and nobody could log in to delete it.
 #[test]
 fn a_cluster_without_logins_takes_no_acls() {
     with_sites(&[], async |sites| {
-        let options = MirrorOptions { copies_acls: true, ..Default::default() };
-        let start = ManageMirrorsRequest { options, ..request(MirrorAction::Start) };
+        let start = request_with_acls();
         let error = sites.admin.manage_mirrors(None, &start).await.unwrap_err();
         assert_eq!(error.code(), Some(ErrorCode::SecurityDisabled), "{error}");
     });
