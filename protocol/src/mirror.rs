@@ -97,7 +97,8 @@ message! {
         /// after a failover, and stops the copies until the source follows this cluster.
         is_awaited: bool = false, 0..;
         /// The source had deleted the records below this offset before the copied offsets of groups were read.
-        /// So this cluster has what those groups have made of them. Trims end here.
+        /// So this cluster has what those groups have made of them. Trims end here. It falls if the
+        /// source undoes one.
         trim_end: Offset = Offset(0), 0..;
         /// Set by the promotion.
         cut: Option<MirrorCut> = None, 0..;
@@ -250,6 +251,12 @@ impl MirrorState {
     #[must_use]
     pub fn cut_offset(&self) -> Option<Offset> {
         self.cut?.offset
+    }
+
+    /// Whether the copy has begun at this offset, and has missed nothing.
+    #[must_use]
+    pub fn has_begun_at(&self, offset: Offset) -> bool {
+        [self.missed_start, self.start] == [offset; 2]
     }
 
     /// Whether a client has got this epoch from the source.

@@ -21,7 +21,7 @@ use varve_protocol::messages::describe_mirrors::{
     MirrorDescription, MirrorHealth, MirrorPartition,
 };
 use varve_protocol::messages::manage_mirrors::{MirrorAction, TOPICS_MAX};
-use varve_protocol::mirror::{MirrorState, Promotion};
+use varve_protocol::mirror::Promotion;
 use varve_protocol::vocabulary::{Offset, PartitionIndex};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -423,9 +423,10 @@ impl Promote<'_> {
     ) -> Result<(), Obstacle> {
         let missing = self.missing_starts(unpromoted(mirrors)).await?;
         for (_, name, partition) in partitions(mirrors) {
-            let MirrorState { missed_start, start, .. } = partition.state;
-            let is_chosen = |missing: &&Range<Offset>| [missed_start, start] == [missing.end; 2];
-            if let Some(missing) = missing.get(&name).filter(|missing| !is_chosen(missing)) {
+            let missing = missing.get(&name);
+            if let Some(missing) =
+                missing.filter(|missing| !partition.state.has_begun_at(missing.end))
+            {
                 return Err(Obstacle::fatal(format_args!(
                     "only the source has the offsets {} to {} of {name}, as after the undo of a trim; trim them there, \
                      or delete the mirror and start it again",
@@ -714,6 +715,9 @@ fn check_cuts(promoted: &[MirrorDescription], ends: &Offsets) -> Result<(), Obst
         .filter_map(|(_, name, partition)| Some((name, partition.state.cut_offset()?)))
         .collect();
     match ends.iter().find(|(name, end)| cuts.get(name) != Some(end)) {
+        Some((name, _)) if !cuts.contains_key(name) => Err(Obstacle::fatal(format_args!(
+            "the source has the partition {name}, which the mirror never had"
+        ))),
         Some((name, end)) => Err(Obstacle::fatal(format_args!(
             "the source of {name} ends at offset {end}, which is not its cut"
         ))),

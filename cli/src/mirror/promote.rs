@@ -214,7 +214,7 @@ fn print_risks(mirror: &MirrorDescription) {
     }
     if let Some(indexes) = indexes(mirror, MirrorPartition::has_early_trim) {
         print_note(&format!(
-            "warning: {name}, partitions {indexes}: the source has deleted records after the offsets were copied, so groups may skip them, and their output may be lost"
+            "warning: {name}, partitions {indexes}: they lack first records that the source had when the offsets were copied, so groups may skip those"
         ));
     }
     let is_doubtful = |partition: &MirrorPartition| {

@@ -197,6 +197,10 @@ fn print_faults(mirrors: &[MirrorDescription]) -> Result<(), CliError> {
                     missed.start,
                     missed.end.0 - 1
                 ));
+            } else if partition.state.cut.is_none() && partition.has_early_trim() {
+                print_note(&format!(
+                    "warning: {name}/{index}: it lacks first records that the source had when the offsets were copied, as after the undo of a trim"
+                ));
             }
         }
         for (fault, indexes) in faults(mirror) {

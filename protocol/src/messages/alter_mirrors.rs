@@ -35,7 +35,7 @@ variants! {
         12 => RemoveRule { pattern: String },
         /// The source of a promoted topic has a mirror of it.
         13 => Reversed { topic_id: TopicId },
-        /// Raises [`MirrorState::trim_end`](crate::mirror::MirrorState::trim_end).
+        /// Sets [`MirrorState::trim_end`](crate::mirror::MirrorState::trim_end).
         14 => AllowTrim { topic_id: TopicId, partition: PartitionIndex, end: Offset },
     }
 }

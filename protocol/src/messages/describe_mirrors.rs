@@ -151,11 +151,12 @@ impl MirrorPartition {
         }
     }
 
-    /// Whether it has followed a trim before this cluster had what the groups had made of those records.
+    /// Whether it has deleted or missed records that the source still had when the offsets of groups were copied.
     /// Only its leader knows that.
     #[must_use]
     pub fn has_early_trim(&self) -> bool {
-        self.progress.as_ref().is_some_and(|progress| progress.start > self.state.trim_end)
+        let start = self.progress.as_ref().map(|progress| progress.start);
+        start.is_some_and(|start| start > self.state.trim_end && !self.state.has_begun_at(start))
     }
 
     /// What is wrong and what to do, if it needs an operator.

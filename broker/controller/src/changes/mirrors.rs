@@ -165,7 +165,7 @@ fn plan_edit(
         }
         MirrorEdit::AllowTrim { topic_id, partition, end } => {
             change_state(planning, TopicIdPartition { topic_id, partition }, |state| {
-                state.trim_end = state.trim_end.max(end);
+                state.trim_end = end;
             })
         }
         MirrorEdit::Strays { topic_id, partition, start, end } => {
@@ -221,11 +221,8 @@ fn create(
 ) -> Result<(), MirrorError> {
     let topic_id = planning.fresh_id();
     let planned = plan_create_topic(planning.image, planning.settings, request, topic_id)?;
-    let state = |start: &MirrorStart| MirrorState {
-        trim_end: start.offset,
-        ..MirrorState::new(start.current_epoch, start.offset)
-    };
-    planning.apply(as_mirrors(planned.records, partitions.iter().map(state)));
+    let states = partitions.iter().map(|start| MirrorState::new(start.current_epoch, start.offset));
+    planning.apply(as_mirrors(planned.records, states));
     planning.apply(vec![source_record(topic_id, source.clone())]);
     keep_former_defaults(planning, &[topic_id]);
     Ok(())

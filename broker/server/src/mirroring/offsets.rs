@@ -434,13 +434,13 @@ impl Limits<'_> {
         })
     }
 
-    /// Lets a partition follow the trims of its source up to `start`, unless it may already.
+    /// Lets a partition follow the trims of its source up to `start`, unless that is its limit already.
     fn trim(&self, name: &TopicPartition, start: Offset) -> Option<MirrorEdit> {
         let (topic_id, own_end, _) = self.end_of(name)?;
         let partition = PartitionIndex(name.partition);
         let state = self.image.partition(&TopicIdPartition { topic_id, partition })?.mirror?;
         let end = start.min(own_end);
-        (end > state.trim_end).then_some(MirrorEdit::AllowTrim { topic_id, partition, end })
+        (end != state.trim_end).then_some(MirrorEdit::AllowTrim { topic_id, partition, end })
     }
 
     /// Also returns whether the partition has all that it can get.

@@ -359,7 +359,7 @@ fn a_promotion_fails_if_the_source_has_undone_a_trim() {
         sleep(15 * SECOND).await;
         let trim = OperationId(sites.source.newest_image().unwrap().history().next_id().0 - 1);
         sites.client.admin().undo(&Undo::of(trim)).await.unwrap();
-        sleep(SECOND).await;
+        sites.wait_for("the warning", |partitions| partitions[0].has_early_trim()).await;
         let error = sites.promote().await.unwrap_err();
         assert!(error.to_string().contains("0 to 2 of orders-0, as after the undo"), "{error}");
         sites.trim(3).await;
