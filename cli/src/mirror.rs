@@ -6,6 +6,7 @@ mod verify;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use varve_client::describe_mirrors::MirrorDescription;
 use varve_client::manage_mirrors::{
@@ -23,6 +24,10 @@ use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_FAILED, EXIT_UNHEALTHY};
 use crate::output::{OutputArgs, print_note, print_text};
 use crate::table::{Cell, Table};
+
+/// After the loss of a site, its groups keep their dead members for a session timeout.
+const GROUP_WAIT_MAX: Duration = Duration::from_secs(90);
+const GROUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum MirrorCommand {
@@ -382,12 +387,20 @@ async fn resync(admin: &Admin, mut request: ManageMirrorsRequest) -> Result<Vec<
 
 /// A member that keeps its position would skip the first records of the other site.
 async fn check_unread(admin: &Admin, topics: &[String]) -> Result<(), CliError> {
-    match find_reading_group(admin, topics).await? {
-        Some(reading) => Err(CliError::failed(reading).help(
-            "stop its members in this cluster, and repeat the command; they would skip records",
-        )),
-        None => Ok(()),
-    }
+    let checks = async {
+        let mut noted = None;
+        while let Some(reading) = find_reading_group(admin, topics).await? {
+            if noted.replace(reading.clone()).as_ref() != Some(&reading) {
+                print_note(&format!("waiting: {reading}; stop its members in this cluster"));
+            }
+            tokio::time::sleep(GROUP_CHECK_INTERVAL).await;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(GROUP_WAIT_MAX, checks).await.unwrap_or_else(|_| {
+        Err(CliError::failed("a group still reads the topics, and would skip records")
+            .help("stop its members in this cluster, and repeat the command"))
+    })
 }
 
 async fn check_and_change(
