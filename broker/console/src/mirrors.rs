@@ -76,7 +76,7 @@ fn problems(mirrors: &[MirrorDescription]) -> Html {
 
 fn sources(sources: &[SourceDescription]) -> Html {
     let rows = html! {
-        @for SourceDescription { name, patterns, sync } in sources {
+        @for SourceDescription { name, patterns, sync, .. } in sources {
             tr {
                 td.name { (name) }
                 td { @for pattern in patterns { code { (visible(pattern, 120)) } " " } @if patterns.is_empty() { span.muted { "none" } } }

@@ -232,7 +232,7 @@ pub(super) fn print_splits(mirrors: &[MirrorDescription]) -> bool {
 /// Prints the rules of the sources, and what delays their rounds. Returns whether offsets are too old.
 pub(super) fn print_sources(sources: &[SourceDescription]) -> bool {
     let mut has_fault = false;
-    for SourceDescription { name, patterns, sync } in sources {
+    for SourceDescription { name, patterns, sync, .. } in sources {
         for pattern in patterns {
             print_note(&format!("{name}: future topics that match {pattern} are mirrored"));
         }

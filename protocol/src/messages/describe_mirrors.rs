@@ -29,6 +29,9 @@ message! {
         patterns: Vec<String> = Vec::new(), 0..;
         /// Only the controller has it.
         sync: Option<SyncProgress> = None, 0..;
+    } tagged {
+        // The ID of the cluster, while a mirror takes its ACLs. The user may not see that mirror.
+        0 => acls_cluster_id: Option<String> = None, 0..;
     }
 
     /// How current the copies of offsets, settings and ACLs are.

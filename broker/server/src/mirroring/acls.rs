@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use varve_client::{AdminError, RequestError};
 use varve_mirror::{Failure, Source, choose_acls};
 use varve_protocol::acl::{Acl, Permission, ResourceType};
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
@@ -46,7 +47,7 @@ pub(super) async fn copy_acls(
     let mut added: Vec<_> = missing.filter(may_change).cloned().collect();
     // Otherwise a revoked right would return from its copy.
     let may_be_echo = |acl: &Acl| !is_of_topic(acl) && acl.permission == Permission::Allow;
-    if added.iter().any(may_be_echo) && copies_from(source, image.cluster_id()).await {
+    if added.iter().any(may_be_echo) && copies_from(source, image.cluster_id()).await? {
         added.retain(|acl| !may_be_echo(acl));
     }
     let copies = security.copied_acls.iter().filter(|(_, known)| *known == name);
@@ -57,7 +58,7 @@ pub(super) async fn copy_acls(
 
 /// The edit that follows the starts of these mirrors, so that no client reads them without their denials.
 ///
-/// If they replace topics of this cluster, the ACLs that both clusters have become copies. Otherwise this one
+/// If they replace topics of this cluster, the rights that both clusters have become copies. Otherwise this one
 /// would keep each right that the other one revokes.
 ///
 /// # Errors
@@ -75,7 +76,8 @@ pub(super) async fn plan_first_acls(
     let image = broker.metadata.image();
     let (mut adopted, mut added): (Vec<_>, Vec<_>) =
         wanted.into_iter().partition(|acl| image.security().acls.contains(acl));
-    adopted.retain(|_| has_replaced);
+    // A denial stays, because it may restrict a pattern of this cluster.
+    adopted.retain(|acl| has_replaced && acl.permission == Permission::Allow);
     added.retain(is_of_topic);
     Ok(edit(&first.name, added, Vec::new(), adopted))
 }
@@ -90,11 +92,16 @@ fn is_of_topic(acl: &Acl) -> bool {
 }
 
 /// Whether the source takes the ACLs of this cluster. Kafka has no mirrors.
-async fn copies_from(source: &Source, cluster_id: &str) -> bool {
-    let theirs = source.client().admin().describe_mirrors().await.unwrap_or_default().mirrors;
-    theirs.iter().map(|mirror| &mirror.source).any(|mirror| {
-        mirror.cluster_id == cluster_id && mirror.promotion.is_none() && mirror.options.copies_acls
-    })
+async fn copies_from(source: &Source, cluster_id: &str) -> Result<bool, Failure> {
+    let theirs = match source.client().admin().describe_mirrors().await {
+        Err(AdminError::Transport { source, .. })
+            if matches!(*source, RequestError::Unsupported { .. }) =>
+        {
+            return Ok(false);
+        }
+        described => described?.sources,
+    };
+    Ok(theirs.iter().any(|source| source.acls_cluster_id.as_deref() == Some(cluster_id)))
 }
 
 fn edit(

@@ -69,7 +69,11 @@ impl Handler for DescribeMirrorsRequest {
                 sync.conflicts.retain(|group| shows(Resource::group(group)));
                 sync.failures.retain(|_| sees_all);
             }
+            let copying = image
+                .mirrors_of(name)
+                .find(|(topic, source)| topic.is_mirror() && source.options.copies_acls);
             SourceDescription {
+                acls_cluster_id: copying.map(|(_, source)| source.cluster_id.clone()),
                 name: name.to_owned(),
                 patterns: rules.map(|rule| rule.pattern.clone()).collect(),
                 sync,
