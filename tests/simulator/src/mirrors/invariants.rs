@@ -78,7 +78,7 @@ fn check_mirror(model: &Model, site: &Site, partition: Partition) -> CheckResult
         keeps_untrimmed_records(model, partition, &log)?;
         state.halt.map_or(Ok(()), |halt| halt_has_reason(model, partition, halt))?;
         if !state.is_unverified() && state.halt.is_none() && !model.doubtful.contains(&partition) {
-            shows_no_aborted_record(model, &log, state.gaps_end.0)?;
+            shows_no_aborted_record(model, &log, model.gaps_end)?;
         }
         state.cut_offset().map_or(Ok(()), |cut| no_transaction_stays_open(&log, cut.0))
     };
@@ -404,7 +404,10 @@ async fn verify_is_right(run: &Run) -> CheckResult {
             Comparison { is_compacted: false, keys_max: 1, limits: Default::default(), cut: None };
         let compare = async || verify(&mut side(&run.east), &mut side(&run.west), comparison).await;
         let verdict = retry("verify", compare).await;
-        if matches!(verdict, Verdict::Equal { .. }) != is_equal {
+        // So can one that has no record here. It still gets a marker.
+        let has_same_end = |site: &Site, end| site.log(partition).is_some_and(|log| log.end == end);
+        let is_unchanged = has_same_end(&run.east, theirs.end) && has_same_end(&run.west, own.end);
+        if is_unchanged && matches!(verdict, Verdict::Equal { .. }) != is_equal {
             return violated(CONVERGES, format!("{verdict:?} for {theirs:?} and {own:?}"));
         }
     }

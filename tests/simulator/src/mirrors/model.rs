@@ -40,6 +40,8 @@ pub(super) struct Model {
     pub(super) trim: i64,
     /// Records of [`TRIMMED`] whose output was acknowledged before their trim.
     pub(super) trimmed_inputs: Vec<Entry>,
+    /// All gaps that a mirror of [`COMPACTED`] has copied are below this offset. A reversal resets its own record of them.
+    pub(super) gaps_end: i64,
     pub(super) damage: Option<Damage>,
     /// Whether each promotion has fenced its source.
     pub(super) is_fenced: bool,

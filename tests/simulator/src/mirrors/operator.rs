@@ -10,7 +10,9 @@ use varve_test::invariants::CheckResult;
 
 use super::faults::repair_machines;
 use super::invariants;
-use super::model::{Damage, FRAGILE, INPUT, OUTPUT, PARTITIONS, Partition, SiteId, TOPICS, Write};
+use super::model::{
+    COMPACTED, Damage, FRAGILE, INPUT, OUTPUT, PARTITIONS, Partition, SiteId, TOPICS, Write,
+};
 use super::site::{OTHER, Site};
 use super::{Run, SECOND, retry, until};
 
@@ -172,11 +174,14 @@ impl Run {
         self.note_cuts();
     }
 
-    /// Copies the cuts into the model, with the warnings of a failover.
+    /// Copies the gaps and the cuts into the model, with the warnings of a failover.
     pub(super) fn note_cuts(&self) {
         let mut model = self.model.borrow_mut();
         for (site, partition) in self.mirrors() {
             let state = site.mirror(partition).expect("it is a mirror");
+            if partition == COMPACTED {
+                model.gaps_end = model.gaps_end.max(state.gaps_end.0);
+            }
             let Some((cut, offset)) = state.cut.zip(state.cut_offset()) else { continue };
             let known = model.cuts.entry(partition).or_default().insert(cut.epoch, offset.0);
             if known.is_none() && model.has_failed_over && site.id == SiteId::West {
