@@ -211,6 +211,10 @@ impl OffsetRound<'_> {
             }
             let now = clock::monotonic();
             let (name, wait) = match self.decide(source_ends, &own_ends, now - began_at)? {
+                // Its successor may have stored later offsets without these partitions.
+                Decision::Store(_) if !self.broker.metadata.is_controller() => {
+                    return Err(Failure::Request("another broker is the controller".to_owned()));
+                }
                 Decision::Store(edits) => {
                     return commit_edits(self.broker, edits).await.map(|()| own_ends);
                 }
