@@ -28,8 +28,8 @@ pub struct PartitionMirror {
     phase: Phase,
     /// Since when the metadata of the source contradicts the mirror.
     doubted_since: Option<MonotonicMs>,
-    /// The first offset of the source in its last two responses.
-    source_starts: [Offset; 2],
+    /// The first offset of the source in its last responses. No CRC covers it.
+    source_starts: [Offset; 3],
     /// The oldest trim that waits, and since when.
     waiting_trim: Option<(Offset, MonotonicMs)>,
 }
@@ -178,15 +178,11 @@ impl PartitionMirror {
             return Step::Retry(Failure::Incomplete);
         }
         self.note_start(start);
-        let confirmed = self.source_start();
-        if confirmed > local.log_end {
-            return Step::Commit(vec![MirrorReport::Missed {
-                start: local.log_end,
-                end: confirmed,
-            }]);
-        }
         if start > local.log_end {
-            return Step::Continue;
+            // The leader gives up its whole log, and nothing else confirms this start.
+            let is_confirmed = self.source_starts.iter().all(|known| *known == start);
+            let missed = MirrorReport::Missed { start: local.log_end, end: start };
+            return if is_confirmed { Step::Commit(vec![missed]) } else { Step::Continue };
         }
         self.phase = match start.max(local.first_offset) < local.log_end {
             true => Phase::Comparing(leader),
@@ -276,7 +272,9 @@ impl PartitionMirror {
             Phase::Comparing(_) if local.is_space_low => {}
             _ => return None,
         }
-        let wanted = self.source_start().min(local.high_watermark);
+        // A trim has no undo, so two responses must allow it.
+        let [.., previous, last] = self.source_starts;
+        let wanted = previous.min(last).min(local.high_watermark);
         if wanted > local.first_offset && sabotage::is_on(Sabotage::TrimAllRecords) {
             return Some(local.high_watermark);
         }
@@ -296,12 +294,8 @@ impl PartitionMirror {
     }
 
     fn note_start(&mut self, start: Offset) {
-        self.source_starts = [self.source_starts[1], start];
-    }
-
-    /// No CRC covers the start of the source, and a trim has no undo. So two responses must agree.
-    fn source_start(&self) -> Offset {
-        self.source_starts[0].min(self.source_starts[1])
+        let [_, previous, last] = self.source_starts;
+        self.source_starts = [previous, last, start];
     }
 
     fn doubt(&mut self, reason: HaltReason, failure: Failure, now: MonotonicMs) -> Step {

@@ -191,7 +191,10 @@ fn deleted_records_are_reported() {
     let mut fixture = Fixture::new();
     fixture.metadata(0);
     let missed = MirrorReport::Missed { start: Offset(10), end: Offset(15) };
-    assert_eq!(fixture.positions(3, 15, 15), Step::Continue);
+    // A link can garble several responses in a row.
+    for start in [1 << 20, 1 << 30, 15, 15] {
+        assert_eq!(fixture.positions(3, 15, start), Step::Continue);
+    }
     assert_eq!(fixture.positions(3, 15, 15), Step::Commit(vec![missed]));
 }
 
