@@ -94,6 +94,8 @@ pub enum MirrorError {
     Security(#[from] SecurityError),
     #[error("the partition has another leader or leader epoch")]
     NotLeader,
+    #[error("another broker has become the controller")]
+    FormerController,
     #[error("the controller has an older release, and does not know the request")]
     UnknownEdit,
     #[error(transparent)]
@@ -158,6 +160,8 @@ fn plan_edit(
             planning.reason = "the source of a mirror has this setting".to_owned();
             set_settings(planning, topic_id, &settings, &ends)
         }
+        // A later round may have stored offsets without this partition.
+        MirrorEdit::Await { .. } if broker != planning.broker => Err(MirrorError::FormerController),
         MirrorEdit::Await { topic_id, partition } => {
             change_state(planning, TopicIdPartition { topic_id, partition }, |state| {
                 state.is_awaited |= state.is_following();

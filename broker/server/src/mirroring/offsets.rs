@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use varve_client::{OffsetSpec, TopicPartition};
+use varve_controller::MirrorError;
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_mirror::{Awaited, Failure, GroupFilter, GroupOffsets, LocatedTopic, Source, Wait};
 use varve_net::peers::PrivateLink;
@@ -211,9 +212,9 @@ impl OffsetRound<'_> {
             }
             let now = clock::monotonic();
             let (name, wait) = match self.decide(source_ends, &own_ends, now - began_at)? {
-                // Its successor may have stored later offsets without these partitions.
+                // Its successor may wait for further partitions.
                 Decision::Store(_) if !self.broker.metadata.is_controller() => {
-                    return Err(Failure::Request("another broker is the controller".to_owned()));
+                    return Err(Failure::Request(MirrorError::FormerController.to_string()));
                 }
                 Decision::Store(edits) => {
                     return commit_edits(self.broker, edits).await.map(|()| own_ends);

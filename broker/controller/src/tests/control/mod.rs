@@ -8,6 +8,7 @@ mod fencing;
 mod history;
 mod in_sync;
 mod liveness;
+mod mirrors;
 mod reassignment;
 mod remote_log;
 mod reports;
