@@ -147,10 +147,7 @@ pub async fn unfence(
     let located = source.locate(&topics).await?;
     let fence = Fence::choose(source, first).await?;
     // This cluster learns of a reversal only some seconds later.
-    let theirs = match fence {
-        Fence::ReadOnly => source.client().admin().describe_mirrors().await?.mirrors,
-        Fence::Acl | Fence::Size => Vec::new(),
-    };
+    let theirs = source.mirrors().await?.mirrors;
     let following = theirs.iter().filter(|mirror| mirror.source.promotion.is_none());
     let following: BTreeSet<_> = following.map(|mirror| &mirror.name).collect();
     for mirror in mirrors {

@@ -118,7 +118,7 @@ impl Promote<'_> {
         }
         let names = following(&mirrors);
         let topics: Vec<_> = names.iter().map(String::as_str).collect();
-        self.check_directions(&mirrors).await?;
+        self.retry(|| self.check_directions(&mirrors)).await?;
         let mut fence = None;
         if let Some(first) = topics.first() {
             let ends = self.retry(|| self.source_offsets(&mirrors, Edge::LogEnd)).await?;
@@ -206,11 +206,7 @@ impl Promote<'_> {
 
     /// The source must have the original of each mirror, and must still follow each reversed topic.
     async fn check_directions(&self, mirrors: &[MirrorDescription]) -> Result<(), Obstacle> {
-        // Kafka has no mirrors. If varve does not respond, it still refuses to fence one.
-        let Ok(theirs) = self.source.client().admin().describe_mirrors().await else {
-            return Ok(());
-        };
-        let followed = BTreeSet::from_iter(following(&theirs.mirrors));
+        let followed = BTreeSet::from_iter(following(&self.source.mirrors().await?.mirrors));
         for MirrorDescription { name, source, .. } in mirrors {
             match (source.promotion, followed.contains(name)) {
                 (None, true) => {
@@ -571,8 +567,7 @@ impl Promote<'_> {
         &self,
         mirrors: &'m [MirrorDescription],
     ) -> Result<Vec<&'m MirrorDescription>, Obstacle> {
-        let theirs = self.source.client().admin().describe_mirrors().await?.mirrors;
-        let followed = BTreeSet::from_iter(following(&theirs));
+        let followed = BTreeSet::from_iter(following(&self.source.mirrors().await?.mirrors));
         Ok(mirrors.iter().filter(|mirror| !followed.contains(&mirror.name)).collect())
     }
 

@@ -19,8 +19,8 @@ use varve_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use varve_protocol::messages::{
-    DescribeConfigsRequest, DescribeConfigsResponse, FetchRequest, ListOffsetsRequest,
-    MetadataRequest, MetadataResponse, OffsetForLeaderEpochRequest,
+    DescribeConfigsRequest, DescribeConfigsResponse, DescribeMirrorsResponse, FetchRequest,
+    ListOffsetsRequest, MetadataRequest, MetadataResponse, OffsetForLeaderEpochRequest,
 };
 use varve_protocol::mirror::MirrorSource;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -185,6 +185,21 @@ impl Source {
     /// The request fails, also if the cluster has no authorizer.
     pub async fn acls(&self) -> Result<Vec<Acl>, Failure> {
         Ok(self.client.admin().describe_acls(&AclFilter::default()).await?)
+    }
+
+    /// Empty for Kafka, which has no mirrors.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub async fn mirrors(&self) -> Result<DescribeMirrorsResponse, Failure> {
+        match self.client.admin().describe_mirrors().await {
+            Err(AdminError::Transport { source, .. })
+                if matches!(*source, RequestError::Unsupported { .. }) =>
+            {
+                Ok(DescribeMirrorsResponse::default())
+            }
+            described => Ok(described?),
+        }
     }
 
     /// The bytes of each topic, with one replica of each partition.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use varve_client::{AdminError, RequestError};
 use varve_mirror::{Failure, Source, choose_acls};
 use varve_protocol::acl::{Acl, Permission, ResourceType};
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
@@ -91,16 +90,9 @@ fn is_of_topic(acl: &Acl) -> bool {
     acl.resource_type == ResourceType::Topic
 }
 
-/// Whether the source takes the ACLs of this cluster. Kafka has no mirrors.
+/// Whether the source takes the ACLs of this cluster.
 async fn copies_from(source: &Source, cluster_id: &str) -> Result<bool, Failure> {
-    let theirs = match source.client().admin().describe_mirrors().await {
-        Err(AdminError::Transport { source, .. })
-            if matches!(*source, RequestError::Unsupported { .. }) =>
-        {
-            return Ok(false);
-        }
-        described => described?.sources,
-    };
+    let theirs = source.mirrors().await?.sources;
     Ok(theirs.iter().any(|source| source.acls_cluster_id.as_deref() == Some(cluster_id)))
 }
 

@@ -71,8 +71,8 @@ impl Watch {
         let wanted: Vec<_> = watched.iter().map(Watched::name).collect();
         let ends = source.offsets(wanted.into_iter(), OffsetSpec::Latest).await?;
 
-        // This comes after the ends, which may include the copies of this cluster's records. Kafka has no mirrors.
-        let theirs = source.client().admin().describe_mirrors().await.unwrap_or_default().mirrors;
+        // This comes after the ends, which may include the copies of this cluster's records.
+        let theirs = source.mirrors().await?.mirrors;
         let is_followed = |topic: &TopicImage| follows(&theirs, topic, image.cluster_id());
         let reversed: BTreeSet<_> = promoted
             .iter()
