@@ -38,6 +38,15 @@ pub(crate) struct Plan {
     pub(crate) topics: Vec<String>,
 }
 
+impl Plan {
+    /// A topic that follows the other way inherits this from its former mirror.
+    pub(crate) fn copies_acls(&self) -> bool {
+        self.edits
+            .iter()
+            .any(|(_, edit)| new_source(edit).is_some_and(|source| source.options.copies_acls))
+    }
+}
+
 /// For an action that [inspects](MirrorAction::inspects). It has an edit for each topic without an error.
 ///
 /// # Errors
@@ -63,7 +72,7 @@ pub(crate) async fn plan_starts(
     // The other cluster proves that it has taken over from this one.
     let promoted = match request.action {
         MirrorAction::Start => Vec::new(),
-        _ => source.client().admin().describe_mirrors().await?.mirrors,
+        _ => source.mirrors().await?.mirrors,
     };
     let own_id = broker.metadata.load().cluster_id().to_owned();
     // After a planned promotion, the user may have returned to this cluster. So such a topic must be named.
@@ -113,17 +122,19 @@ async fn plan_acls(
     request: &ManageMirrorsRequest,
     starts: &[(String, MirrorEdit)],
 ) -> Result<Option<(String, MirrorEdit)>, Failure> {
-    let mirrors = starts.iter().filter_map(|(_, edit)| match edit {
-        MirrorEdit::Start { source, .. } | MirrorEdit::Reverse { source, .. } => {
-            Some(source.clone())
-        }
-        _ => None,
-    });
+    let mirrors = starts.iter().filter_map(|(_, edit)| new_source(edit).cloned());
     let has_replaced = request.action != MirrorAction::Start;
     let planned = plan_first_acls(broker, source, &Vec::from_iter(mirrors), has_replaced).await;
     let edit = planned
         .map_err(|failure| Failure::Request(format!("failed to read the ACLs: {failure}")))?;
     Ok(edit.map(|edit| (starts[0].0.clone(), edit)))
+}
+
+fn new_source(edit: &MirrorEdit) -> Option<&MirrorSource> {
+    match edit {
+        MirrorEdit::Start { source, .. } | MirrorEdit::Reverse { source, .. } => Some(source),
+        _ => None,
+    }
 }
 
 /// One topic that the source can serve.
@@ -299,31 +310,25 @@ async fn check_acls(
         let text = "each mirror gets its own ACLs in place of the source's patterns; create patterns for future topics yourself";
         findings.push(finding("", false, &text));
     }
-    let users = wanted
-        .iter()
-        .filter(|acl| acl.principal != ANY_USER)
-        .filter_map(|acl| acl.principal.strip_prefix(USER_PREFIX));
-    let missing: BTreeSet<_> =
-        users.filter(|user| !image.security().users.contains_key(*user)).collect();
-    if !missing.is_empty() {
+    let security = image.security();
+    let warning = |prefix, exists: &dyn Fn(&str) -> bool, consequence| {
+        let principals = wanted.iter().map(|acl| &acl.principal).filter(|name| *name != ANY_USER);
+        let names = principals.filter_map(|principal| principal.strip_prefix(prefix));
+        let missing: BTreeSet<_> = names.filter(|name| !exists(name)).collect();
         let listed = Vec::from_iter(missing.iter().take(LISTED_USERS_MAX));
-        let text = format!(
-            "passwords cannot be copied, and {} users of the ACLs have none here, such as {listed:?}",
-            missing.len()
-        );
-        findings.push(finding("", false, &text));
-    }
-    let roles = wanted.iter().filter_map(|acl| acl.principal.strip_prefix(ROLE_PREFIX));
-    let missing: BTreeSet<_> =
-        roles.filter(|role| !image.security().roles.contains_key(*role)).collect();
-    if !missing.is_empty() {
-        let listed = Vec::from_iter(missing.iter().take(LISTED_USERS_MAX));
-        let text = format!(
-            "roles are not copied, so the ACLs of {} roles allow and deny nothing here, such as {listed:?}",
-            missing.len()
-        );
-        findings.push(finding("", false, &text));
-    }
+        let text = format!("{consequence}: {} of them, such as {listed:?}", missing.len());
+        (!missing.is_empty()).then(|| finding("", false, &text))
+    };
+    findings.extend(warning(
+        USER_PREFIX,
+        &|user| security.users.contains_key(user),
+        "passwords cannot be copied, and users of the ACLs have none here",
+    ));
+    findings.extend(warning(
+        ROLE_PREFIX,
+        &|role| security.roles.contains_key(role),
+        "roles are not copied, so their ACLs allow and deny nothing here",
+    ));
     findings
 }
 

@@ -90,12 +90,12 @@ async fn manage(
     request: &ManageMirrorsRequest,
 ) -> Result<ManageMirrorsResponse, Denial> {
     check(broker, request)?;
-    if request.options.copies_acls {
+    let planned = plan(broker, request).await;
+    if request.options.copies_acls || planned.as_ref().is_ok_and(Plan::copies_acls) {
         // Like CreateAcls, this is enforced even while denials are only reported.
         let is_allowed = context.gate.would_allow(Operation::Alter, Resource::CLUSTER);
         is_allowed.then_some(()).ok_or(ErrorCode::ClusterAuthorizationFailed)?;
     }
-    let planned = plan(broker, request).await;
     let Plan { edits, mut findings, topics } =
         planned.map_err(|failure| invalid(&format_args!("failed to use the source: {failure}")))?;
     if !request.validate_only && !edits.is_empty() {

@@ -10,7 +10,7 @@ use varve_client::{
     Admin, Client, CommittedOffset, ConfigChange, ErrorCode, NewTopic, OffsetSpec, ProducerRecord,
     Secret,
 };
-use varve_mirror::{Promote, Source};
+use varve_mirror::{Promote, Source, fail_over};
 use varve_test::simulation::{KAFKA_PORT, host};
 use varve_test::{TestCluster, TestClusterBuilder};
 
@@ -244,14 +244,7 @@ fn a_mirror_has_its_denials_from_the_start_and_takes_no_acl_of_a_recreated_topic
 #[test]
 fn a_revoked_right_goes_at_both_sites_and_does_not_return() {
     varve_test::run(async {
-        let way_back = WayBack::default();
-        let to_west =
-            Client::builder(&format!("{}:{KAFKA_PORT}", host(0))).dial_with(way_back.clone());
-        let (east, east_admin) =
-            start_with_acls(TestCluster::builder().source("west", to_west)).await;
-        let west = TestCluster::builder().seed(2).source("east", east.client_builder());
-        let (west, west_admin) = start_with_acls(west).await;
-        way_back.0.set(west.simulation().dialer()).unwrap();
+        let [(east, east_admin), (west, west_admin)] = start_sites_with_acls::<false>().await;
         let topics = ["orders", "stays"].map(str::to_owned);
         for topic in &topics {
             east_admin.create_topic(NewTopic::new(topic)).await.unwrap();
@@ -280,6 +273,27 @@ fn a_revoked_right_goes_at_both_sites_and_does_not_return() {
     });
 }
 
+/// It takes `--acls` from the other site's mirror, so its request does not show that it changes ACLs.
+#[test]
+fn a_resync_needs_the_right_to_change_acls_while_denials_are_only_reported() {
+    varve_test::run(async {
+        let [(east, east_admin), (_west, west_admin)] = start_sites_with_acls::<true>().await;
+        east_admin.create_topic(NewTopic::new("orders")).await.unwrap();
+        west_admin.manage_mirrors(None, &request_with_acls()).await.unwrap();
+        sleep(ROUNDS).await;
+        let mirrors = west_admin.describe_mirrors().await.unwrap().mirrors;
+        fail_over(&west_admin, &mirrors, 30 * SECOND).await.unwrap();
+        let right = Acl::allow(ANONYMOUS, Operation::Alter, Resource::CLUSTER);
+        east_admin.create_acls(&[Acl { permission: Permission::Deny, ..right }]).await.unwrap();
+        let resync =
+            ManageMirrorsRequest { source: "west".to_owned(), ..request(MirrorAction::Resync) };
+        let error = east.client().await.admin().manage_mirrors(None, &resync).await.unwrap_err();
+        assert_eq!(error.code(), Some(ErrorCode::ClusterAuthorizationFailed), "{error}");
+        let findings = east_admin.manage_mirrors(None, &resync).await.unwrap().findings;
+        assert!(findings.iter().all(|finding| !finding.is_error), "{findings:?}");
+    });
+}
+
 fn request_with_acls() -> ManageMirrorsRequest {
     let options = MirrorOptions { copies_acls: true, ..Default::default() };
     ManageMirrorsRequest { options, ..request(MirrorAction::Start) }
@@ -299,11 +313,28 @@ fn a_cluster_without_logins_takes_no_acls() {
     });
 }
 
+/// East and west, each a source of the other.
+async fn start_sites_with_acls<const EAST_REPORTS: bool>() -> [(TestCluster, Admin); 2] {
+    let way_back = WayBack::default();
+    let to_west = Client::builder(&format!("{}:{KAFKA_PORT}", host(0))).dial_with(way_back.clone());
+    let east = start_in_mode::<EAST_REPORTS>(TestCluster::builder().source("west", to_west)).await;
+    let west = TestCluster::builder().seed(2).source("east", east.0.client_builder());
+    let west = start_with_acls(west).await;
+    way_back.0.set(west.0.simulation().dialer()).unwrap();
+    [east, west]
+}
+
 /// One broker that enforces ACLs, and its administrator. Clients without a login may do everything.
 async fn start_with_acls(builder: TestClusterBuilder) -> (TestCluster, Admin) {
+    start_in_mode::<false>(builder).await
+}
+
+/// With `REPORTS`, denials are only reported.
+async fn start_in_mode<const REPORTS: bool>(builder: TestClusterBuilder) -> (TestCluster, Admin) {
     const PORT: u16 = 9093;
     const PASSWORD: &str = "password";
     let builder = builder.brokers(1).configure(|config, setup| {
+        config.security.mode = if REPORTS { "report" } else { "enforce" }.to_owned();
         let mut listener = config.listeners.kafka.clone();
         listener.bind.set_port(PORT);
         listener.advertised = Some(format!("{}:{PORT}", host(0)));
