@@ -64,7 +64,9 @@ pub(super) async fn check_end(run: &Run) -> CheckResult {
         shows_no_deleted_key(run, site)?;
     }
     own_offsets_stay(&run.west).await?;
-    verify_is_right(run).await?;
+    for partition in [INPUT, FRAGILE] {
+        verify_is_right(run, partition).await?;
+    }
     source_harms_nothing(run).await
 }
 
@@ -388,30 +390,30 @@ fn is_wrong(model: &Model, log: &Log) -> bool {
 }
 
 /// Invariant 9. Losses at the source and records after a cut are the planted differences.
-async fn verify_is_right(run: &Run) -> CheckResult {
-    for partition in [INPUT, FRAGILE] {
+async fn verify_is_right(run: &Run, partition: Partition) -> CheckResult {
+    // An abandoned transaction can still end. Then the comparison is repeated.
+    loop {
         let Some((theirs, own)) = run.east.log(partition).zip(run.west.log(partition)) else {
-            continue;
+            return Ok(());
         };
-        // An abandoned transaction can end during the comparison.
-        if [&theirs, &own].iter().any(|log| log.last_stable < log.end) {
-            continue;
-        }
-        let shared = theirs.visible().take_while(|entry| entry.offset < own.end);
-        let is_equal = own.end <= theirs.end && own.visible().eq(shared);
         let side = |site: &Site| RemoteSide::new(site.as_source(), partition.0, partition.1);
         let comparison =
             Comparison { is_compacted: false, keys_max: 1, limits: Default::default(), cut: None };
         let compare = async || verify(&mut side(&run.east), &mut side(&run.west), comparison).await;
         let verdict = retry("verify", compare).await;
-        // So can one that has no record here. It still gets a marker.
-        let has_same_end = |site: &Site, end| site.log(partition).is_some_and(|log| log.end == end);
-        let is_unchanged = has_same_end(&run.east, theirs.end) && has_same_end(&run.west, own.end);
-        if is_unchanged && matches!(verdict, Verdict::Equal { .. }) != is_equal {
-            return violated(CONVERGES, format!("{verdict:?} for {theirs:?} and {own:?}"));
+        let is_final = |site: &Site, log: &Log| {
+            log.last_stable == log.end && site.log(partition).is_some_and(|now| now.end == log.end)
+        };
+        if is_final(&run.east, &theirs) && is_final(&run.west, &own) {
+            let shared = theirs.visible().take_while(|entry| entry.offset < own.end);
+            let is_equal = own.end <= theirs.end && own.visible().eq(shared);
+            return match matches!(verdict, Verdict::Equal { .. }) == is_equal {
+                true => Ok(()),
+                false => violated(CONVERGES, format!("{verdict:?} for {theirs:?} and {own:?}")),
+            };
         }
+        sleep(5 * SECOND).await;
     }
-    Ok(())
 }
 
 fn leader_log(site: &Site, partition: Partition) -> Result<Log, Violation> {

@@ -99,12 +99,25 @@ impl Run {
                 timeout: 30 * SECOND,
                 on_note: &|note| tracing::info!(%note, "RUN"),
             };
-            Ok(promote.run().await.map(drop)?)
+            match promote.run().await {
+                // It must fail then. Invariant 3 demands an alert for the record.
+                Err(_) if ending == Ending::PromoteUnfenced && self.has_stray() => Ok(()),
+                result => Ok(result.map(drop)?),
+            }
         };
         self.command("promote", command).await;
         self.wait_for_cuts(site).await;
         let committed = self.model.borrow().committed.get(&site.id.other()).copied();
         invariants::stopped_group_repeats_nothing(site, committed.unwrap_or(0)).await
+    }
+
+    /// Whether east has a record after a cut. A write can arrive long after its producer has stopped.
+    fn has_stray(&self) -> bool {
+        self.note_cuts();
+        PARTITIONS.into_iter().any(|partition| {
+            let both = self.model.borrow().first_cut(partition).zip(self.east.log(partition));
+            both.is_some_and(|(cut, log)| log.entries.iter().any(|entry| entry.offset >= cut))
+        })
     }
 
     async fn fail_over(&self) -> CheckResult {
