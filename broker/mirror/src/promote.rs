@@ -121,6 +121,7 @@ impl Promote<'_> {
         self.retry(|| self.check_directions(&mirrors)).await?;
         let mut fence = None;
         if let Some(first) = topics.first() {
+            self.retry(|| self.check_rules()).await?;
             let ends = self.retry(|| self.source_offsets(&mirrors, Edge::LogEnd)).await?;
             if self.sets_fence {
                 let choose = async || {
@@ -221,6 +222,41 @@ impl Promote<'_> {
                     )));
                 }
                 _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The promotion of the last mirror of a source ends its rules, and with them their alert. So each topic
+    /// that they match must have a mirror.
+    async fn check_rules(&self) -> Result<(), Obstacle> {
+        let admin = self.own.client().admin();
+        let all = admin.describe_mirrors().await?;
+        let promoted = BTreeSet::from_iter(self.topics);
+        for source in all.sources.into_iter().filter(|source| !source.patterns.is_empty()) {
+            let mirrors = || all.mirrors.iter().filter(|mirror| mirror.source.name == source.name);
+            let mut following =
+                mirrors().filter(|mirror| mirror.source.promotion.is_none()).peekable();
+            if following.peek().is_none()
+                || !following.all(|mirror| promoted.contains(&mirror.name))
+            {
+                continue;
+            }
+            let request = ManageMirrorsRequest {
+                action: MirrorAction::AddRules,
+                validate_only: true,
+                source: source.name.clone(),
+                topics: source.patterns,
+                ..Default::default()
+            };
+            let matching = admin.manage_mirrors(None, &request).await?.topics;
+            let mirrored: BTreeSet<_> = mirrors().map(|mirror| &mirror.name).collect();
+            if let Some(topic) = matching.iter().find(|topic| !mirrored.contains(topic)) {
+                return Err(Obstacle::retriable(format_args!(
+                    "{topic} matches a rule, but has no mirror; varve mirror check {} {topic} says why, and \
+                     varve mirror forget -r removes the rule",
+                    source.name
+                )));
             }
         }
         Ok(())
@@ -554,10 +590,13 @@ impl Promote<'_> {
         }
         let topics: Vec<_> = promoted.iter().map(|mirror| &*mirror.name).collect();
         let fence = Fence::choose(self.source, &first.name).await?;
+        let alternative = match self.reverse_as {
+            Some(_) => "",
+            None => ", or stop its writers there and use --no-fence",
+        };
         fence.is_set(self.source, &topics).await?.then_some(()).ok_or_else(|| {
             Obstacle::retriable(format_args!(
-                "a topic is promoted, but its source is not fenced; stop its writers there and use --no-fence, \
-                 or fence it with {fence}"
+                "a topic is promoted, but its source is not fenced; fence it with {fence}{alternative}"
             ))
         })
     }

@@ -69,6 +69,25 @@ impl Sites {
     }
 }
 
+/// The promotion removes the rule, and so the only sign that this topic stays behind.
+#[test]
+fn the_last_promotion_fails_while_a_rule_lacks_a_topic() {
+    with_sites(&[], async |sites| {
+        for admin in [&sites.client.admin(), &sites.admin] {
+            admin.create_topic(NewTopic::new("taken")).await.unwrap();
+        }
+        let rule =
+            |action| ManageMirrorsRequest { topics: vec![".*".to_owned()], ..request(action) };
+        sites.order(MirrorAction::Start).await;
+        sites.admin.manage_mirrors(None, &rule(MirrorAction::AddRules)).await.unwrap();
+        let error = sites.promote().await.unwrap_err();
+        assert_eq!(error.stage, Stage::Checking);
+        assert!(error.to_string().contains("taken matches a rule, but has no mirror"), "{error}");
+        sites.admin.manage_mirrors(None, &rule(MirrorAction::RemoveRules)).await.unwrap();
+        sites.promote().await.unwrap();
+    });
+}
+
 /// Sends one record of an idempotent producer. Returns its offset.
 async fn produce(cluster: &TestCluster, id: ProducerId, sequence: i32) -> Result<i64, ErrorCode> {
     let mut batch = BatchBuilder::new(Compression::None);
