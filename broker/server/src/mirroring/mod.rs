@@ -28,7 +28,7 @@ mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -60,8 +60,9 @@ pub(crate) struct Mirrors {
     statuses: Mutex<BTreeMap<TopicIdPartition, Status>>,
     /// By source, while this broker is the controller. Held for one entry.
     syncs: Mutex<BTreeMap<String, sync::SyncStatus>>,
-    /// Rises whenever a round of offsets that a client has requested may store them.
-    requested_rounds: AtomicU64,
+    /// Rises whenever a round of offsets that a client has requested may store them. A round holds
+    /// the lock from its decision until its edits are applied, so that the next decision sees them.
+    requested_rounds: tokio::sync::Mutex<u64>,
     /// The sources that have a thread. They share the memory.
     source_count: AtomicUsize,
 }
@@ -92,7 +93,7 @@ impl Mirrors {
             sources,
             statuses: Mutex::default(),
             syncs: Mutex::default(),
-            requested_rounds: AtomicU64::new(0),
+            requested_rounds: tokio::sync::Mutex::new(0),
             source_count: AtomicUsize::new(0),
         }
     }

@@ -1,7 +1,6 @@
 //! One round that copies the offsets of groups. [`Awaited`] decides when they are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -171,7 +170,7 @@ impl OffsetRound<'_> {
     }
 
     async fn read_source_ends(&self, image: &MetadataImage) -> Result<SourceEnds, Failure> {
-        let requested_rounds = self.broker.mirrors.requested_rounds.load(Ordering::SeqCst);
+        let requested_rounds = *self.broker.mirrors.requested_rounds.lock().await;
         let topics: Vec<_> = image.mirrors_of(self.name).collect();
         let names: Vec<_> = topics.iter().map(|(topic, _)| &*topic.name).collect();
         let located = self.source.locate(&names).await?;
@@ -210,8 +209,11 @@ impl OffsetRound<'_> {
                     ends,
                 );
             }
+            let mut requested_rounds = self.broker.mirrors.requested_rounds.lock().await;
             let now = clock::monotonic();
-            let (name, wait) = match self.decide(source_ends, &own_ends, now - began_at)? {
+            let decision =
+                self.decide(source_ends, &own_ends, now - began_at, &mut requested_rounds);
+            let (name, wait) = match decision? {
                 // Its successor may wait for further partitions.
                 Decision::Store(_) if !self.broker.metadata.is_controller() => {
                     return Err(Failure::Request(MirrorError::FormerController.to_string()));
@@ -221,6 +223,7 @@ impl OffsetRound<'_> {
                 }
                 Decision::Wait(name, wait) => (name, wait),
             };
+            drop(requested_rounds);
             let cause = if wait == Wait::ForTransaction {
                 "has an open transaction"
             } else {
@@ -250,13 +253,13 @@ impl OffsetRound<'_> {
         source_ends: &SourceEnds,
         own_ends: &OwnEnds,
         waited_ms: i64,
+        requested_rounds: &mut u64,
     ) -> Result<Decision, Failure> {
         // A requested round can store later offsets without a partition, while a periodic one waits.
-        let requested_rounds = &self.broker.mirrors.requested_rounds;
         let has_latest_ends = match self.scope {
-            Scope::All => requested_rounds.load(Ordering::SeqCst) == source_ends.requested_rounds,
+            Scope::All => *requested_rounds == source_ends.requested_rounds,
             Scope::Groups(_) | Scope::Promotion { .. } => {
-                requested_rounds.fetch_add(1, Ordering::SeqCst);
+                *requested_rounds += 1;
                 false
             }
         };
