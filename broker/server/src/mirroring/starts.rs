@@ -69,11 +69,9 @@ pub(crate) async fn plan_starts(
         .iter()
         .map(|name| inspect(source, &located, &links, name, request.from_ms, bytes_max));
     let inspections = join_all(inspecting).await;
-    // The other cluster proves that it has taken over from this one.
-    let promoted = match request.action {
-        MirrorAction::Start => Vec::new(),
-        _ => source.mirrors().await?.mirrors,
-    };
+    // The other cluster proves that it has taken over from this one. A start asks too, because the watch
+    // after a promotion needs the same right.
+    let promoted = source.mirrors().await?.mirrors;
     let own_id = broker.metadata.load().cluster_id().to_owned();
     // After a planned promotion, the user may have returned to this cluster. So such a topic must be named.
     let taken_over = promoted.iter().filter(|mirror| {
