@@ -70,6 +70,7 @@ impl Planning<'_> {
 
     /// Frees the name of a topic, and keeps the topic if that can be undone.
     pub(crate) fn delete_topic(&mut self, topic: &TopicImage) {
+        crate::changes::revoke_copied_rights(self, topic);
         let id = topic.id;
         match self.record(Action::DeleteTopic { id, name: topic.name.to_string() }) {
             Some(operation) => self.apply(vec![HideTopicRecord { id, operation }.into()]),

@@ -11,7 +11,7 @@ use varve_metadata::record::{
 };
 use varve_metadata::topic_config::{ConfigEdit, alter_topic_configs};
 use varve_metadata::{MetadataImage, TopicImage};
-use varve_protocol::acl::{Acl, ResourceType};
+use varve_protocol::acl::{Acl, Permission, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::{Action, DropReason, OperationState};
 use varve_protocol::messages::alter_mirrors::{MirrorEdit, MirrorStart};
@@ -415,6 +415,17 @@ pub(super) fn paused_mirror(topic: &TopicImage) -> Vec<MetadataRecord> {
     let pause = MirrorReport::Halt { reason: HaltReason::Paused };
     let states = topic.mirror_states().map(|(name, state)| state_record(name, state.after(&pause)));
     states.chain([source_record(topic.id, source)]).collect()
+}
+
+/// The copied rights must not open a later topic with this name. Denials stay for an undo, until the next round.
+pub(crate) fn revoke_copied_rights(planning: &mut Planning<'_>, topic: &TopicImage) {
+    if topic.is_mirror() {
+        let rights = planning.image.security().copied_acls.keys().filter(|acl| {
+            (acl.resource_type, acl.permission) == (ResourceType::Topic, Permission::Allow)
+                && acl.name == *topic.name
+        });
+        delete_acls(planning, rights.cloned().collect());
+    }
 }
 
 /// The offsets of groups have not waited for a mirror while it was deleted.
