@@ -293,7 +293,7 @@ impl Selection {
         mirrors.retain(|mirror| !self.all || (self.has_source(mirror) && is_wanted(mirror)));
         match mirrors.is_empty() {
             true => Err(CliError::failed("the command applies to no mirror")
-                .help("varve mirror status lists them")),
+                .help("name the topics that --all leaves out; varve mirror status lists them")),
             false => Ok(mirrors),
         }
     }

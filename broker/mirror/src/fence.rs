@@ -272,7 +272,8 @@ async fn check_readers(source: &Source, topics: &[&str]) -> Result<(), Obstacle>
     is_closed.then_some(()).ok_or_else(|| {
         Obstacle::fatal(format_args!(
             "{topic} has no ACL at the source, so the fence would lock out its readers if {OPEN_WITHOUT_ACLS} is \
-             true; first allow them and the mirror Read and DescribeConfigs on the topic"
+             true; if it is, first allow {ANY_USER} All on the topic, which keeps the present rights; if it is \
+             not, allow the mirror Read on the topic"
         ))
     })
 }

@@ -108,7 +108,7 @@ fn explain(error: PromoteError) -> CliError {
     let help = match error.stage {
         Stage::Checking => "this run has neither fenced nor promoted a topic",
         Stage::Fenced => {
-            "the source stays fenced; repeat the command, or lift the fence with varve mirror unfence"
+            "the source may stay fenced; repeat the command, or lift the fence with varve mirror unfence"
         }
         Stage::Committing => {
             "the source stays fenced, and the topics may be promoted; repeat the command"
