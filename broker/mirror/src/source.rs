@@ -19,8 +19,9 @@ use varve_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use varve_protocol::messages::{
-    DescribeConfigsRequest, DescribeConfigsResponse, DescribeMirrorsResponse, FetchRequest,
-    ListOffsetsRequest, MetadataRequest, MetadataResponse, OffsetForLeaderEpochRequest,
+    DescribeConfigsRequest, DescribeConfigsResponse, DescribeMirrorsRequest,
+    DescribeMirrorsResponse, FetchRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse,
+    OffsetForLeaderEpochRequest,
 };
 use varve_protocol::mirror::MirrorSource;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -185,6 +186,18 @@ impl Source {
     /// The request fails, also if the cluster has no authorizer.
     pub async fn acls(&self) -> Result<Vec<Acl>, Failure> {
         Ok(self.client.admin().describe_acls(&AclFilter::default()).await?)
+    }
+
+    /// The ACLs of groups and transactional IDs that the source has not copied itself. `None` for Kafka.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub async fn own_acls(&self) -> Result<Option<Vec<Acl>>, Failure> {
+        match self.client.request_any(&DescribeMirrorsRequest { includes_own_acls: true }).await {
+            Err(RequestError::Unsupported { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
+            Ok(response) => checked(response.error_code, Some(response.own_acls)),
+        }
     }
 
     /// Empty for Kafka, which has no mirrors.

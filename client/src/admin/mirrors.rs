@@ -71,7 +71,7 @@ impl Admin {
         self.call(
             WHAT,
             target,
-            |_version| DescribeMirrorsRequest {},
+            |_version| DescribeMirrorsRequest::default(),
             |response, _| {
                 let message = response.error_message.as_deref();
                 check(WHAT, response.error_code, message, ErrorContext::default())?;

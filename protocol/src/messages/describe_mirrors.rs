@@ -1,13 +1,17 @@
 //! DescribeMirrors (API key 31023, varve's own). Lists the mirror topics, with the progress of the
 //! partitions that the responding broker leads.
 
+use crate::acl::Acl;
 use crate::codec::{Text, message};
 use crate::mirror::{HaltReason, MirrorSource, MirrorState, Promotion};
 use crate::vocabulary::{Offset, TopicId};
 
 message! {
     /// Any broker handles it.
-    pub struct DescribeMirrorsRequest, versions 0..=0, flexible 0 {}
+    pub struct DescribeMirrorsRequest, versions 0..=0, flexible 0 {} tagged {
+        // Whether the response has `own_acls`.
+        0 => includes_own_acls: bool = false, 0..;
+    }
 
     /// The response to [`DescribeMirrorsRequest`].
     pub struct DescribeMirrorsResponse, versions 0..=0, flexible 0 {
@@ -20,6 +24,9 @@ message! {
         mirrors: Vec<MirrorDescription> = Vec::new(), 0..;
         /// Sorted by name.
         sources: Vec<SourceDescription> = Vec::new(), 0..;
+    } tagged {
+        // The ACLs of groups and transactional IDs that this cluster has not copied from a source.
+        0 => own_acls: Vec<Acl> = Vec::new(), 0..;
     }
 
     /// A cluster that mirrors or rules refer to.
@@ -29,9 +36,6 @@ message! {
         patterns: Vec<String> = Vec::new(), 0..;
         /// Only the controller has it.
         sync: Option<SyncProgress> = None, 0..;
-    } tagged {
-        // The ID of the cluster, while a mirror takes its ACLs. The user may not see that mirror.
-        0 => acls_cluster_id: Option<String> = None, 0..;
     }
 
     /// How current the copies of offsets, settings and ACLs are.

@@ -44,10 +44,12 @@ pub(super) async fn copy_acls(
     let security = image.security();
     let missing = wanted.iter().filter(|acl| !security.acls.contains(acl));
     let mut added: Vec<_> = missing.filter(may_change).cloned().collect();
-    // Otherwise a revoked right would return from its copy.
-    let may_be_echo = |acl: &Acl| !is_of_topic(acl) && acl.permission == Permission::Allow;
-    if added.iter().any(may_be_echo) && copies_from(source, image.cluster_id()).await? {
-        added.retain(|acl| !may_be_echo(acl));
+    // Clusters can copy from each other, also in a ring. A deleted ACL must not return from its copy.
+    if !added.iter().all(is_of_topic)
+        && let Some(own) = source.own_acls().await?
+    {
+        let own = BTreeSet::from_iter(own);
+        added.retain(|acl| is_of_topic(acl) || own.contains(acl));
     }
     let copies = security.copied_acls.iter().filter(|(_, known)| *known == name);
     let revoked = copies.map(|(acl, _)| acl).filter(|acl| !wanted.contains(acl));
@@ -88,12 +90,6 @@ fn takes_acls(broker: &Broker, mirror: &MirrorSource) -> bool {
 
 fn is_of_topic(acl: &Acl) -> bool {
     acl.resource_type == ResourceType::Topic
-}
-
-/// Whether the source takes the ACLs of this cluster.
-async fn copies_from(source: &Source, cluster_id: &str) -> Result<bool, Failure> {
-    let theirs = source.mirrors().await?.sources;
-    Ok(theirs.iter().any(|source| source.acls_cluster_id.as_deref() == Some(cluster_id)))
 }
 
 fn edit(

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use varve_metadata::{check_topic_name, is_internal_topic};
 use varve_mirror::{Failure, compile_pattern};
-use varve_protocol::acl::{Operation, Resource};
+use varve_protocol::acl::{Acl, Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
 use varve_protocol::messages::describe_mirrors::SourceDescription;
@@ -69,18 +69,23 @@ impl Handler for DescribeMirrorsRequest {
                 sync.conflicts.retain(|group| shows(Resource::group(group)));
                 sync.failures.retain(|_| sees_all);
             }
-            let copying = image
-                .mirrors_of(name)
-                .find(|(topic, source)| topic.is_mirror() && source.options.copies_acls);
             SourceDescription {
-                acls_cluster_id: copying.map(|(_, source)| source.cluster_id.clone()),
                 name: name.to_owned(),
                 patterns: rules.map(|rule| rule.pattern.clone()).collect(),
                 sync,
             }
         };
         let sources = image.mirror_sources().into_iter().map(describe_source).collect();
-        DescribeMirrorsResponse { applied_index, mirrors, sources, ..Default::default() }
+        let security = image.security();
+        let is_own = |acl: &&Acl| {
+            matches!(acl.resource_type, ResourceType::Group | ResourceType::TransactionalId)
+                && !security.copied_acls.contains_key(*acl)
+        };
+        let own_acls = match self.includes_own_acls {
+            true => security.acls.iter().filter(is_own).cloned().collect(),
+            false => Vec::new(),
+        };
+        DescribeMirrorsResponse { applied_index, mirrors, sources, own_acls, ..Default::default() }
     }
 }
 

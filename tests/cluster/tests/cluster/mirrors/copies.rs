@@ -273,6 +273,51 @@ fn a_revoked_right_goes_at_both_sites_and_does_not_return() {
     });
 }
 
+/// Each site has found the deleted ACL at the other one, and has copied it back.
+#[test]
+fn sites_that_copy_from_each_other_follow_each_change_of_the_acls_of_a_group() {
+    varve_test::run(async {
+        let [(_east, east), (_west, west)] = start_sites_with_acls::<false>().await;
+        east.create_topic(NewTopic::new("orders")).await.unwrap();
+        west.create_topic(NewTopic::new("stock")).await.unwrap();
+        west.manage_mirrors(None, &request_with_acls()).await.unwrap();
+        let topics = vec!["stock".to_owned()];
+        let back =
+            ManageMirrorsRequest { source: "west".to_owned(), topics, ..request_with_acls() };
+        east.manage_mirrors(None, &back).await.unwrap();
+        // The deletion meets the rounds of the two sites in each order.
+        for (second, permission) in
+            (0..6).zip([Permission::Deny, Permission::Allow].into_iter().cycle())
+        {
+            let acl = Acl::allow("User:eve", Operation::Read, Resource::group(GROUP));
+            let acl = [Acl { permission, ..acl }];
+            east.create_acls(&acl).await.unwrap();
+            sleep(ROUNDS + second * SECOND).await;
+            assert_eq!(west.describe_acls(&of_eve()).await.unwrap(), acl);
+            east.delete_acls(&[of_eve()]).await.unwrap();
+            sleep(ROUNDS).await;
+            for admin in [&east, &west] {
+                assert_eq!(admin.describe_acls(&of_eve()).await.unwrap(), []);
+            }
+        }
+    });
+}
+
+/// No round removes them while the source fails, or after the last mirror.
+#[test]
+fn the_copied_rights_on_a_mirror_are_deleted_with_it() {
+    varve_test::run(async {
+        let [(_east, east), (_west, west)] = start_sites_with_acls::<false>().await;
+        east.create_topic(NewTopic::new("orders")).await.unwrap();
+        let right = [Acl::allow("User:eve", Operation::Read, Resource::topic("orders"))];
+        east.create_acls(&right).await.unwrap();
+        west.manage_mirrors(None, &request_with_acls()).await.unwrap();
+        assert_eq!(west.describe_acls(&of_eve()).await.unwrap(), right);
+        west.delete_topic("orders").await.unwrap();
+        assert_eq!(west.describe_acls(&of_eve()).await.unwrap(), []);
+    });
+}
+
 /// It takes `--acls` from the other site's mirror, so its request does not show that it changes ACLs.
 #[test]
 fn a_resync_needs_the_right_to_change_acls_while_denials_are_only_reported() {
