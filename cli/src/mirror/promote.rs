@@ -126,8 +126,8 @@ pub(super) async fn unfence(
     selection: &Selection,
     login: &SourceLogin,
 ) -> Result<(), CliError> {
-    let mirrors =
-        selection.find(&client.admin(), |mirror| mirror.source.promotion.is_none()).await?;
+    let admin = client.admin();
+    let mirrors = selection.find(&admin, |mirror| mirror.source.promotion.is_none()).await?;
     let source = login.connect(&mirrors).await?;
     varve_mirror::unfence(&source, &Source::new(client), &mirrors)
         .await
@@ -139,7 +139,21 @@ pub(super) async fn unfence(
             ""
         };
         print_text(&format!("the source of {} takes records{rest}", mirror.name))
-    })
+    })?;
+    // Their applications may have moved, so only the user can decide.
+    let mut left = admin.describe_mirrors().await?.mirrors;
+    left.retain(|mirror| {
+        mirror.source.promotion == Some(Promotion::Planned)
+            && mirror.source.name == mirrors[0].source.name
+    });
+    match selection.all && !left.is_empty() {
+        true => Err(CliError::failed(format!(
+            "--all lifts no fence of a promoted topic: {}",
+            names(&left).join(" ")
+        ))
+        .help("to go back with these too, name them")),
+        false => Ok(()),
+    }
 }
 
 pub(super) async fn fail_over(

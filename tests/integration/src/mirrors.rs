@@ -86,7 +86,7 @@ fn the_mirrors_of_each_source_end_on_their_own() {
     let file = |name: &str| folder.path().join(format!("{name}.properties"));
     let sources_dir = format!("\"{}\"", folder.path().display());
     let target = BrokerProcess::temporary(&[("mirror.sources_dir", &sources_dir)]);
-    let _sources = ["east", "north"].map(|name| {
+    let [east, _north] = ["east", "north"].map(|name| {
         let source = BrokerProcess::temporary(&[]);
         fs::write(file(name), format!("bootstrap.servers={}\n", source.address())).unwrap();
         source.connect().create_topic(name, 1, &[]).unwrap();
@@ -98,4 +98,12 @@ fn the_mirrors_of_each_source_end_on_their_own() {
         format!("mirror promote --all --source east --source-config {}", file("east").display());
     check(&target, &promote, 0, "east is promoted");
     check(&target, "mirror failover --all --source north --yes", 0, "north takes records");
+
+    // A rollback must not look complete while a promoted topic stays fenced.
+    east.connect().create_topic("later", 1, &[]).unwrap();
+    check(&target, "mirror start east later --no-wait", 0, "follows its source");
+    let unfence =
+        |topics| format!("mirror unfence {topics} --source-config {}", file("east").display());
+    check(&target, &unfence("--all"), 1, "no fence of a promoted topic: east");
+    check(&target, &unfence("east"), 0, "the source of east takes records");
 }
