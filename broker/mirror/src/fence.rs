@@ -261,7 +261,10 @@ async fn check_readers(source: &Source, topics: &[&str]) -> Result<(), Obstacle>
     let has_acl = |topic: &str| {
         acls.iter().any(|acl| acl.resource_type == ResourceType::Topic && acl.covers(topic))
     };
-    let Some(topic) = topics.iter().find(|topic| !has_acl(topic)) else { return Ok(()) };
+    let open = Vec::from_iter(topics.iter().copied().filter(|topic| !has_acl(topic)));
+    if open.is_empty() {
+        return Ok(());
+    }
     let broker = *source.locate(&[]).await?.brokers.first().ok_or(Failure::Incomplete)?;
     let entries = source.client().admin().describe_config(&ConfigResource::Broker(broker)).await;
     let is_closed = entries.is_ok_and(|entries| {
@@ -271,9 +274,10 @@ async fn check_readers(source: &Source, topics: &[&str]) -> Result<(), Obstacle>
     });
     is_closed.then_some(()).ok_or_else(|| {
         Obstacle::fatal(format_args!(
-            "{topic} has no ACL at the source, so the fence would lock out its readers if {OPEN_WITHOUT_ACLS} is \
-             true; if it is, first allow {ANY_USER} All on the topic, which keeps the present rights; if it is \
-             not, allow the mirror Read on the topic"
+            "the source has no ACL for {}, so the fence would lock out readers if {OPEN_WITHOUT_ACLS} is true; \
+             if it is, first allow {ANY_USER} All on each, which keeps the present rights; if it is not, allow \
+             the mirror Read on each",
+            open.join(", ")
         ))
     })
 }
