@@ -350,7 +350,9 @@ fn copy_acls(
     Ok(results.into_iter().collect::<Result<(), _>>()?)
 }
 
-fn copies_acls(image: &MetadataImage, name: &str) -> bool {
+/// Whether a mirror follows the source with this name, and takes its ACLs.
+#[must_use]
+pub fn copies_acls(image: &MetadataImage, name: &str) -> bool {
     image.mirrors_of(name).any(|(topic, source)| topic.is_mirror() && source.options.copies_acls)
 }
 

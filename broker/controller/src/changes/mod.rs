@@ -22,7 +22,9 @@ pub use cluster::{AllocateProducerIds, EnsureClusterId, FinalizeUpgrade};
 pub use configs::AlterConfigs;
 pub use history::AlterHistory;
 pub(crate) use mirrors::revoke_copied_rights;
-pub use mirrors::{AlterMirrors, MirrorError, check_mirror_reversal, check_mirror_start};
+pub use mirrors::{
+    AlterMirrors, MirrorError, check_mirror_reversal, check_mirror_start, copies_acls,
+};
 pub use partitions::{AlterPartitions, ElectLeaders, HandOver, Reassign, ReportLogs, Withdraw};
 pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
 pub use purge::{

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::timeout;
+use varve_controller::copies_acls;
 use varve_metadata::{check_topic_name, is_internal_topic};
 use varve_mirror::{Failure, compile_pattern};
 use varve_protocol::acl::{Acl, Operation, Resource, ResourceType};
@@ -77,9 +78,12 @@ impl Handler for DescribeMirrorsRequest {
         };
         let sources = image.mirror_sources().into_iter().map(describe_source).collect();
         let security = image.security();
+        // A copy keeps its mark after the last mirror of its source is deleted.
+        let mut copying = image.mirror_sources();
+        copying.retain(|name| copies_acls(&image, name));
         let is_own = |acl: &&Acl| {
             matches!(acl.resource_type, ResourceType::Group | ResourceType::TransactionalId)
-                && !security.copied_acls.contains_key(*acl)
+                && security.copied_acls.get(*acl).is_none_or(|source| !copying.contains(&**source))
         };
         let own_acls = match self.includes_own_acls {
             true => security.acls.iter().filter(is_own).cloned().collect(),
