@@ -92,7 +92,7 @@ pub(super) async fn run(client: Client, arguments: &VerifyArgs) -> Result<(), Cl
     }
     match verify_metadata(&source, &own, &mirrors).await {
         Ok(differences) if differences.is_empty() => {
-            print_note("groups, settings and ACLs are equal")
+            print_note("this cluster has the groups, settings and ACLs of the source")
         }
         Ok(differences) => {
             differences

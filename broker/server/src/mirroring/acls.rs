@@ -88,7 +88,7 @@ fn takes_acls(broker: &Broker, mirror: &MirrorSource) -> bool {
     mirror.options.copies_acls && broker.security.acl_mode() != AclMode::Off
 }
 
-fn is_of_topic(acl: &Acl) -> bool {
+pub(super) fn is_of_topic(acl: &Acl) -> bool {
     acl.resource_type == ResourceType::Topic
 }
 

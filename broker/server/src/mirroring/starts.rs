@@ -9,7 +9,7 @@ use varve_metadata::{MetadataImage, check_topic_name, is_internal_topic};
 use varve_mirror::{
     Failure, GroupFilter, Inspection, Source, choose_acls, compile_pattern, inspect, is_compacted,
 };
-use varve_protocol::acl::{ANY_USER, ROLE_PREFIX, USER_PREFIX};
+use varve_protocol::acl::{ANY_USER, Acl, Permission, ROLE_PREFIX, USER_PREFIX};
 use varve_protocol::codec::Text;
 use varve_protocol::messages::ManageMirrorsRequest;
 use varve_protocol::messages::alter_mirrors::{MirrorEdit, MirrorStart};
@@ -18,10 +18,11 @@ use varve_protocol::messages::manage_mirrors::{MirrorAction, MirrorFinding, TOPI
 use varve_protocol::mirror::{MirrorOptions, MirrorRule, MirrorSource, Promotion};
 use varve_protocol::vocabulary::TopicId;
 
-use super::acls::plan_first_acls;
+use super::acls::{is_of_topic, plan_first_acls};
 use super::edits::commit_edits;
 use super::settings::remove_rejected;
 use crate::broker::Broker;
+use crate::security::AclMode;
 
 /// A check connects to all brokers of a source at once.
 const SOURCE_BROKERS_MAX: usize = 1_000;
@@ -105,9 +106,9 @@ pub(crate) async fn plan_starts(
     if request.action == MirrorAction::Start && request.validate_only {
         plan.findings.extend(check_groups(source, &sources).await);
         plan.findings.extend(check_sizes(broker, source, &located.brokers, &plan.edits).await);
-        if request.options.copies_acls {
-            plan.findings.extend(check_acls(broker, source, request).await);
-        }
+    }
+    if plan.copies_acls() && broker.security.acl_mode() != AclMode::Off && request.validate_only {
+        plan.findings.extend(check_acls(broker, source, request).await?);
     }
     plan.edits.extend(acls);
     Ok(plan)
@@ -292,16 +293,10 @@ async fn check_acls(
     broker: &Broker,
     source: &Source,
     request: &ManageMirrorsRequest,
-) -> Vec<MirrorFinding> {
+) -> Result<Vec<MirrorFinding>, Failure> {
     let names = request.topics.iter().map(String::as_str).collect();
-    let chosen =
-        source.acls().await.and_then(|originals| Ok((choose_acls(&originals, &names)?, originals)));
-    let (wanted, originals) = match chosen {
-        Ok(both) => both,
-        Err(failure) => {
-            return vec![finding("", true, &format_args!("failed to read the ACLs: {failure}"))];
-        }
-    };
+    let originals = source.acls().await?;
+    let wanted = choose_acls(&originals, &names)?;
     let image = broker.metadata.image();
     let mut findings = Vec::new();
     if !wanted.is_subset(&BTreeSet::from_iter(originals)) {
@@ -309,6 +304,32 @@ async fn check_acls(
         findings.push(finding("", false, &text));
     }
     let security = image.security();
+    let mut name_acls = |acls: Vec<&Acl>, consequence| {
+        let text = |acl| format!("{consequence}: {} of them, such as \"{acl}\"", acls.len());
+        findings.extend(acls.first().map(|acl| finding("", false, &text(acl))));
+    };
+    // They may be from an earlier mirror, or from before the loss of this site.
+    let has_replaced = request.action != MirrorAction::Start;
+    let stays = |acl: &&Acl| match wanted.contains(*acl) {
+        true => !has_replaced,
+        false => is_of_topic(acl) && names.contains(&*acl.name),
+    };
+    let rights = security.acls.iter().filter(|acl| acl.permission == Permission::Allow);
+    let own = rights.filter(|acl| !security.copied_acls.contains_key(*acl));
+    name_acls(
+        own.filter(stays).collect(),
+        "this cluster has rights of its own, which the source cannot revoke",
+    );
+    if let Some(passed) = source.own_acls().await? {
+        let passed = BTreeSet::from_iter(passed);
+        let lacking =
+            wanted.iter().filter(|acl| !is_of_topic(acl) && !security.acls.contains(*acl));
+        let lacking = lacking.filter(|acl| !passed.contains(*acl));
+        name_acls(
+            lacking.collect(),
+            "ACLs that the source has copied itself are left out, so create them here",
+        );
+    }
     let warning = |prefix, exists: &dyn Fn(&str) -> bool, consequence| {
         let principals = wanted.iter().map(|acl| &acl.principal).filter(|name| *name != ANY_USER);
         let names = principals.filter_map(|principal| principal.strip_prefix(prefix));
@@ -327,7 +348,7 @@ async fn check_acls(
         &|role| security.roles.contains_key(role),
         "roles are not copied, so their ACLs allow and deny nothing here",
     ));
-    findings
+    Ok(findings)
 }
 
 /// For [`MirrorAction::AddRules`].

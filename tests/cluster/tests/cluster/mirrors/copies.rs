@@ -307,14 +307,47 @@ fn sites_that_copy_from_each_other_follow_each_change_of_the_acls_of_a_group() {
 #[test]
 fn the_copied_rights_on_a_mirror_are_deleted_with_it() {
     varve_test::run(async {
+        let [(_east, east), (cluster, west)] = start_sites_with_acls::<false>().await;
+        east.create_topic(NewTopic::new("orders")).await.unwrap();
+        let right = |resource| Acl::allow("User:eve", Operation::Read, resource);
+        let rights = [Resource::topic("orders"), Resource::group(GROUP)].map(right);
+        east.create_acls(&rights).await.unwrap();
+        west.manage_mirrors(None, &request_with_acls()).await.unwrap();
+        assert_eq!(west.describe_acls(&of_eve()).await.unwrap(), rights[..1]);
+        sleep(ROUNDS).await;
+        west.delete_topic("orders").await.unwrap();
+        assert_eq!(west.describe_acls(&of_eve()).await.unwrap(), rights[1..]);
+
+        // The right on the group is no longer a copy, so a mirror of this cluster takes it.
+        let own = Source::new(cluster.client().await).own_acls().await.unwrap();
+        assert!(own.unwrap().contains(&rights[1]));
+    });
+}
+
+/// A failover turns the copies into rights of this cluster, and they outlast the topic.
+#[test]
+fn a_start_after_a_drill_names_the_rights_that_stay() {
+    varve_test::run(async {
         let [(_east, east), (_west, west)] = start_sites_with_acls::<false>().await;
         east.create_topic(NewTopic::new("orders")).await.unwrap();
-        let right = [Acl::allow("User:eve", Operation::Read, Resource::topic("orders"))];
-        east.create_acls(&right).await.unwrap();
+        east.create_acls(&[Acl::allow("User:eve", Operation::Read, Resource::topic("orders"))])
+            .await
+            .unwrap();
+        let check = async || {
+            let check = ManageMirrorsRequest { validate_only: true, ..request_with_acls() };
+            let findings = west.manage_mirrors(None, &check).await.unwrap().findings;
+            let own = findings
+                .iter()
+                .find(|finding| finding.text.to_string().contains("rights of its own"));
+            own.unwrap().text.to_string()
+        };
+        // Both sites allow everything without a login.
+        assert!(check().await.contains("1 of them"));
         west.manage_mirrors(None, &request_with_acls()).await.unwrap();
-        assert_eq!(west.describe_acls(&of_eve()).await.unwrap(), right);
+        let mirrors = west.describe_mirrors().await.unwrap().mirrors;
+        fail_over(&west, &mirrors, 30 * SECOND).await.unwrap();
         west.delete_topic("orders").await.unwrap();
-        assert_eq!(west.describe_acls(&of_eve()).await.unwrap(), []);
+        assert!(check().await.contains("3 of them"));
     });
 }
 
