@@ -6,8 +6,10 @@ use varve_client::manage_mirrors::MirrorAction;
 use varve_client::{
     AdminError, CommittedOffset, ElectionType, ErrorCode, NewPartitions, NewTopic, TopicPartition,
 };
+use varve_metadata::MetadataImage;
 use varve_test::BrokerId;
 
+use super::log::Log;
 use super::model::{
     ADDED, COMPACTED, Damage, FRAGILE, History, INPUT, OUTPUT, SiteId, TRIMMED, Write,
 };
@@ -135,8 +137,16 @@ impl Run {
         }
         if damage == Recreated {
             create(&self.east, self.fragile_topic()).await;
-            // A client with old metadata could still reach the old topic.
-            self.east.cluster.settled().await.expect("a cluster recovers");
+            // Until then, a broker with old metadata can add a record to the old topic.
+            let cluster = &self.east.cluster;
+            cluster.settled().await.expect("a cluster recovers");
+            let id = |image: &MetadataImage| image.topic_id(FRAGILE.0);
+            let newest = || cluster.newest_image().and_then(|image| id(&image));
+            until(|| {
+                let newest = newest();
+                cluster.has_applied(|image| id(image) == newest)
+            })
+            .await;
         }
         if damage != Deleted {
             self.write_some(Write {
@@ -144,6 +154,26 @@ impl Run {
                 ..Write::new(SiteId::East, FRAGILE)
             })
             .await;
+        }
+    }
+
+    /// A second election can choose the complete replica before it has truncated. Then nothing is lost.
+    pub(super) fn note_returned_records(&self) {
+        let cluster = &self.east.cluster;
+        let mut model = self.model.borrow_mut();
+        if model.damage != Some(Damage::LostRecords) || self.east.mirror(FRAGILE).is_some() {
+            return;
+        }
+        for log in cluster.brokers().into_iter().filter_map(|id| Log::read(cluster, id, FRAGILE)) {
+            let numbers = || log.entries.iter().map(|entry| entry.number);
+            if numbers().any(|number| model.writes[number].history == History::AfterLoss) {
+                for number in numbers() {
+                    let history = &mut model.writes[number].history;
+                    if *history == History::Lost {
+                        *history = History::Common;
+                    }
+                }
+            }
         }
     }
 

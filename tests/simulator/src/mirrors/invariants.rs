@@ -38,6 +38,7 @@ pub(super) async fn watch(run: &Run) -> CheckResult {
     loop {
         sleep(SECOND).await;
         run.note_cuts();
+        run.note_returned_records();
         for (site, partition) in run.mirrors() {
             check_mirror(&run.model.borrow(), site, partition)?;
         }
