@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use varve_client::{OffsetSpec, TopicPartition};
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::ManageMirrorsRequest;
 use varve_protocol::messages::describe_mirrors::{
     MirrorDescription, MirrorHealth, MirrorPartition,
@@ -666,8 +667,14 @@ impl Promote<'_> {
         let mut by_leader: BTreeMap<i32, Vec<Position<'_>>> = BTreeMap::new();
         for mirror in mirrors {
             let found = located.followed(&mirror.source);
-            let topic = found.map_err(|failure| {
-                Obstacle::from(failure).during(&format!("find {}", mirror.name))
+            let topic = found.map_err(|failure| match failure {
+                Failure::Rejected(ErrorCode::UnknownTopicOrPartition) => {
+                    Obstacle::retriable(format_args!(
+                        "the source has no topic {}; name only the others, or delete it here too",
+                        mirror.name
+                    ))
+                }
+                _ => Obstacle::from(failure).during(&format!("find {}", mirror.name)),
             })?;
             if topic.leaders.len() < mirror.partitions.len() {
                 return Err(Failure::Incomplete.into());

@@ -183,7 +183,7 @@ impl MirrorPartition {
                 let strays = self.state.cut?.strays()?;
                 let remedy = match source.promotion? {
                     Promotion::Failover => "run varve mirror resync at the source, which keeps them readable",
-                    _ => "stop their writer, copy them from the source, and run varve mirror forget",
+                    _ => "stop their writer, copy them from the source, and run varve mirror forget; if you have gone back to the source, delete this topic",
                 };
                 Some(format!(
                     "the source has records after the cut, at the offsets {} to {}; {remedy}",
