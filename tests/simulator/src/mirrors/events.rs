@@ -9,7 +9,6 @@ use varve_client::{
 use varve_metadata::MetadataImage;
 use varve_test::BrokerId;
 
-use super::log::Log;
 use super::model::{
     ADDED, COMPACTED, Damage, FRAGILE, History, INPUT, OUTPUT, SiteId, TRIMMED, Write,
 };
@@ -159,19 +158,17 @@ impl Run {
 
     /// A second election can choose the complete replica before it has truncated. Then nothing is lost.
     pub(super) fn note_returned_records(&self) {
-        let cluster = &self.east.cluster;
         let mut model = self.model.borrow_mut();
         if model.damage != Some(Damage::LostRecords) || self.east.mirror(FRAGILE).is_some() {
             return;
         }
-        for log in cluster.brokers().into_iter().filter_map(|id| Log::read(cluster, id, FRAGILE)) {
-            let numbers = || log.entries.iter().map(|entry| entry.number);
-            if numbers().any(|number| model.writes[number].history == History::AfterLoss) {
-                for number in numbers() {
-                    let history = &mut model.writes[number].history;
-                    if *history == History::Lost {
-                        *history = History::Common;
-                    }
+        let Some(log) = self.east.log(FRAGILE) else { return };
+        let numbers = || log.entries.iter().map(|entry| entry.number);
+        if numbers().any(|number| model.writes[number].history == History::AfterLoss) {
+            for number in numbers() {
+                let history = &mut model.writes[number].history;
+                if *history == History::Lost {
+                    *history = History::Common;
                 }
             }
         }
