@@ -107,7 +107,9 @@ pub(crate) async fn plan_starts(
         plan.findings.extend(check_groups(source, &sources).await);
         plan.findings.extend(check_sizes(broker, source, &located.brokers, &plan.edits).await);
     }
-    if plan.copies_acls() && broker.security.acl_mode() != AclMode::Off && request.validate_only {
+    // A reversal shows no warnings.
+    let is_checked = request.validate_only && request.action != MirrorAction::Reverse;
+    if is_checked && plan.copies_acls() && broker.security.acl_mode() != AclMode::Off {
         plan.findings.extend(check_acls(broker, source, request).await?);
     }
     plan.edits.extend(acls);
