@@ -131,22 +131,28 @@ fn replicas_agree(site: &Site, partition: Partition) -> CheckResult {
     }
 }
 
-/// Invariant 2. It does not cover a record before a gap, if a later one has replaced its key. The source
-/// then has the same log as if it had committed that record.
+/// Invariant 2. It does not cover a record before a gap that leaves the last value of its key as it is.
+/// The source then has the same log as if it had committed that record.
 fn shows_no_aborted_record(model: &Model, log: &Log, gaps_end: i64) -> CheckResult {
-    let is_replaced = |entry: &Entry| {
-        let Write { partition, key, .. } = model.writes[entry.number];
-        let mut later = model.writes.iter().filter(|write| {
-            (write.partition, write.key) == (partition, key)
-                && write.offset.is_none_or(|offset| offset > entry.offset)
-        });
-        partition == COMPACTED && later.any(|write| write.end != End::Aborted)
-    };
     let aborted = log.visible().find(|entry| {
         model.writes[entry.number].end == End::Aborted
-            && !(entry.offset < gaps_end && is_replaced(entry))
+            && !(entry.offset < gaps_end && keeps_last_value(model, entry))
     });
     aborted.map_or(Ok(()), |entry| violated(CLEANUP, format!("{entry:?} is aborted")))
+}
+
+/// Whether a later record replaces this one, or it is a tombstone for a key without a value.
+fn keeps_last_value(model: &Model, entry: &Entry) -> bool {
+    let Write { partition, key, is_tombstone, .. } = model.writes[entry.number];
+    let others = || {
+        let all = model.writes.iter().filter(|write| write.end != End::Aborted);
+        all.filter(|write| (write.partition, write.key) == (partition, key))
+    };
+    let after = |offset| others().filter(move |write| write.offset.is_none_or(|at| at > offset));
+    let values = others().filter(|write| write.end == End::Committed && !write.is_tombstone);
+    let last_value = values.filter_map(|write| write.offset).max();
+    let has_no_value = last_value.is_none_or(|at| after(at).any(|write| write.is_tombstone));
+    partition == COMPACTED && (after(entry.offset).next().is_some() || is_tombstone && has_no_value)
 }
 
 /// Invariant 2. A failover can come before a mirror has caught up.
