@@ -179,6 +179,8 @@ impl Drop for ReportPanic {
 /// Tasks that are aborted when their owner is dropped.
 #[derive(Debug)]
 pub struct Tasks {
+    /// That of the owner. Whoever starts a task may run on a thread that ends earlier.
+    executor: Arc<dyn Executor>,
     running: BTreeMap<u64, AbortHandle>,
     next_number: u64,
     /// Holds at most one number for each entry of `running`.
@@ -187,11 +189,17 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// Creates an empty set.
+    /// Creates an empty set, whose tasks run on the executor of the caller.
     #[must_use]
     pub fn new() -> Tasks {
         let (finishing, finished) = mpsc::unbounded_channel();
-        Tasks { running: BTreeMap::new(), next_number: 0, finished, finishing }
+        Tasks {
+            executor: executor(),
+            running: BTreeMap::new(),
+            next_number: 0,
+            finished,
+            finishing,
+        }
     }
 
     /// Starts a [`critical`] task.
@@ -200,15 +208,16 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        executor().spawn(name, guarded(name, self.own(Box::pin(task)), AbortOnPanic));
+        let task = guarded(name, self.own(Box::pin(task)), AbortOnPanic);
+        self.executor.spawn(name, task);
     }
 
     /// Starts a [`noncritical`] task.
     pub fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_on(&*executor(), name, task);
+        self.spawn_on(&*Arc::clone(&self.executor), name, task);
     }
 
-    /// Like [`Self::spawn`], on another executor than that of the caller.
+    /// Like [`Self::spawn`], on another executor than that of the set.
     pub fn spawn_on(
         &mut self,
         executor: &dyn Executor,
@@ -300,6 +309,23 @@ mod tests {
             let other = started(async move { sender.send(()).is_ok() });
             assert_eq!((working.await, other.await), (Some(true), Some(true)));
         });
+    }
+
+    /// The thread of a mirror started the group coordinators, and they ended with it.
+    #[tokio::test]
+    async fn an_owned_task_outlives_the_thread_that_starts_it() {
+        let mut tasks = Tasks::new();
+        let (wake, woken) = oneshot::channel();
+        let (finish, finished) = oneshot::channel();
+        let caller = std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            let _entered = runtime.enter();
+            tasks.spawn_critical("test", async { finish.send(woken.await).unwrap() });
+            tasks
+        });
+        let _tasks = caller.join().unwrap();
+        assert_eq!(wake.send(()), Ok(()));
+        assert_eq!(finished.await, Ok(Ok(())));
     }
 
     /// Runs `test` of this file in a separate process, where [`INSIDE`] is set.

@@ -31,6 +31,21 @@ pub(super) async fn committed(admin: &Admin) -> Option<i64> {
     listed.unwrap().remove(0).1.unwrap().map(|committed| committed.offset)
 }
 
+/// The first copy starts the group coordinators, and the thread of the source ends with its last mirror.
+#[test]
+fn groups_work_after_the_last_mirror_is_deleted() {
+    with_sites(&[], async |sites| {
+        commit(&sites.client.admin(), 0).await;
+        for _ in 0..2 {
+            sites.order(MirrorAction::Start).await;
+            sleep(ROUNDS).await;
+            assert_eq!(committed(&sites.admin).await, Some(0));
+            sites.admin.delete_topic("orders").await.unwrap();
+            sleep(SECOND).await;
+        }
+    });
+}
+
 /// KAFKA-12468. A copy beyond the end showed a negative lag.
 #[test]
 fn a_copied_offset_is_not_beyond_a_lagging_mirror() {
