@@ -324,8 +324,7 @@ async fn check_acls(
     );
     if let Some(passed) = source.own_acls().await? {
         let passed = BTreeSet::from_iter(passed);
-        let lacking =
-            wanted.iter().filter(|acl| !is_of_topic(acl) && !security.acls.contains(*acl));
+        let lacking = wanted.iter().filter(|acl| !is_of_topic(acl) && !security.acls.contains(acl));
         let lacking = lacking.filter(|acl| !passed.contains(*acl));
         name_acls(
             lacking.collect(),
