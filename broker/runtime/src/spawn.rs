@@ -317,6 +317,10 @@ mod tests {
         let mut tasks = Tasks::new();
         let (wake, woken) = oneshot::channel();
         let (finish, finished) = oneshot::channel();
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the test must wait until the runtime has ended"
+        )]
         let caller = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let _entered = runtime.enter();
