@@ -387,6 +387,37 @@ fn a_removed_member_cannot_commit_like_an_administrator_until_its_session_ends()
     });
 }
 
+/// Regression: only the memory of the former coordinator knew that the member would return.
+#[test]
+fn a_removed_member_cannot_commit_at_the_next_coordinator() {
+    varve_test::run(async {
+        let mut member = Member::start().await;
+        member.recreate_orders().await;
+        member.expect_removal().await;
+        sleep(SECOND).await;
+        member.cluster.crash(member.cluster.coordinator_of(GROUP).unwrap());
+        sleep(5 * SECOND).await;
+        let offsets = [(orders(), CommittedOffset::new(100))];
+        drop(member.client.admin().alter_group_offsets(GROUP, &offsets).await);
+        assert_eq!(member.offsets().await[0], Some(0));
+    });
+}
+
+/// Sarama and kafka-go keep their ID after the error of a heartbeat.
+#[test]
+fn a_removed_member_returns_at_once_but_only_with_a_new_id() {
+    varve_test::run(async {
+        let mut member = Member::start().await;
+        member.recreate_orders().await;
+        let began = member.cluster.now();
+        assert_eq!(member.heartbeat().await, ErrorCode::UnknownMemberId);
+        assert_eq!(member.join().await, ErrorCode::UnknownMemberId);
+        assert_eq!(member.join().await, ErrorCode::None);
+        assert!(member.cluster.now() - began < SECOND);
+        assert_eq!(member.commit(7).await, [Some(7), Some(7)]);
+    });
+}
+
 #[test]
 fn the_next_coordinator_knows_the_topics_of_a_member() {
     varve_test::run(async {

@@ -109,9 +109,6 @@ pub struct ClassicGroup {
     /// Instance id to member id. Invariant: the members with instance ids, each once.
     pub(crate) static_members: BTreeMap<String, MemberId>,
     pub(crate) pending_members: BTreeMap<MemberId, PendingMember>,
-    /// Until then, an outdated member that was removed counts as present, unless a member joins.
-    /// aiokafka commits its positions without a member ID before it joins again.
-    pub(super) awaits_return_until: Option<MonotonicMs>,
     /// How many members support a protocol.
     supported: BTreeMap<String, usize>,
     /// Topics that the members subscribe to, where that can be known.
@@ -137,7 +134,6 @@ impl ClassicGroup {
             members: BTreeMap::new(),
             static_members: BTreeMap::new(),
             pending_members: BTreeMap::new(),
-            awaits_return_until: None,
             supported: BTreeMap::new(),
             subscribed: None,
             state_since: Some(now.wall),
@@ -227,7 +223,14 @@ impl ClassicGroup {
                 Some(_) => {}
             }
         }
-        if self.members.contains_key(member_id) { Ok(()) } else { Err(ErrorCode::UnknownMemberId) }
+        match self.members.get(member_id) {
+            Some(member) if !member.is_fenced => Ok(()),
+            _ => Err(ErrorCode::UnknownMemberId),
+        }
+    }
+
+    pub(super) fn is_fenced(&self, member_id: &str) -> bool {
+        self.members.get(member_id).is_some_and(|member| member.is_fenced)
     }
 
     /// Whether this member may commit now. In a transaction, a producer that does not belong to a
@@ -239,9 +242,7 @@ impl ClassicGroup {
     ) -> Result<(), ErrorCode> {
         match self.state {
             // An administrator, or a consumer that assigns itself.
-            State::Empty if commit.generation < 0 && self.awaits_return_until.is_none() => {
-                return Ok(());
-            }
+            State::Empty if commit.generation < 0 => return Ok(()),
             _ if !commit.has_member() && is_transactional => return Ok(()),
             _ => self.validate_member(&commit.member_id, commit.instance_id.as_deref())?,
         }
@@ -276,7 +277,6 @@ impl ClassicGroup {
                 let pending = self.pending_members.get(id).map(|pending| &pending.session);
                 member.or(pending).is_some_and(|session| session.awaits(entry))
             }
-            (Timer::Join(_), _) if self.awaits_return_until == Some(entry) => true,
             (Timer::Join(_), State::PreparingRebalance(phase)) => phase.deadline == Some(entry),
             (Timer::Sync(_), State::CompletingRebalance { sync, .. } | State::Stable(sync)) => {
                 sync.deadline == Some(entry)
@@ -344,7 +344,6 @@ impl ClassicGroup {
         if self.members.is_empty() {
             self.supported.clear();
         }
-        self.awaits_return_until = None;
         member.seniority = self.next_seniority;
         self.next_seniority += 1;
         for protocol in &member.protocols {

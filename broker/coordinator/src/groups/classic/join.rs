@@ -79,7 +79,7 @@ impl ClassicGroup {
     /// that have joined again count. A group above a lowered limit therefore rejects the last ones.
     fn accepts(&self, member_id: &str, members_max: usize) -> bool {
         let member = self.members.get(member_id);
-        match self.state {
+        let has_room = match self.state {
             State::Empty => true,
             State::PreparingRebalance(_) => {
                 member.is_some_and(|member| member.awaiting_join.is_some())
@@ -89,13 +89,15 @@ impl ClassicGroup {
             State::CompletingRebalance { .. } | State::Stable(_) => {
                 member.is_some() || self.members.len() < members_max
             }
-        }
+        };
+        // A new member replaces the fenced ones.
+        has_room || (member.is_none() && self.members().any(|member| member.is_fenced))
     }
 
     fn join_new(&mut self, step: &mut Step<'_>, join: Join, token: Token) {
         let new_id = join.new_member_id.clone();
         let known = join.instance_id.as_ref().and_then(|id| self.static_members.get(id)).cloned();
-        if let Some(old_id) = known {
+        if let Some(old_id) = known.filter(|old_id| !self.is_fenced(old_id)) {
             self.replace_static(step, join, &old_id, new_id.into(), token);
         } else if join.instance_id.is_some() || !join.requires_known_member_id {
             self.add_and_rebalance(step, join, new_id, token);
@@ -146,7 +148,7 @@ impl ClassicGroup {
             self.protocol_type = Some(join.protocol_type);
         }
         let id: MemberId = id.into();
-        let reason = format!("member {id} joined{}", reason_suffix(join.reason.as_deref()));
+        let mut reason = format!("member {id} joined{}", reason_suffix(join.reason.as_deref()));
         self.add_member(Member {
             id: id.clone(),
             instance_id: join.instance_id,
@@ -160,9 +162,13 @@ impl ClassicGroup {
             awaiting_join: Some(token),
             awaiting_sync: None,
             is_new: true,
+            is_fenced: false,
             seniority: 0,
             session: MemberSession::default(),
         });
+        if self.remove_fenced(step) {
+            reason.push_str(", after a topic was created again");
+        }
         if let State::PreparingRebalance(JoinPhase { initial: Some(initial), .. }) = &mut self.state
         {
             initial.member_added = true;
@@ -247,7 +253,6 @@ impl ClassicGroup {
 
     /// Handles the timer of the join phase.
     pub(crate) fn on_join_timer(&mut self, step: &mut Step<'_>, entry: MonotonicMs) {
-        self.awaits_return_until.take_if(|until| *until == entry);
         let State::PreparingRebalance(phase) = &mut self.state else { return };
         if phase.deadline != Some(entry) {
             return;

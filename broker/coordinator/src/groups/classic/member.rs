@@ -42,6 +42,10 @@ pub struct Member {
     /// It has not been in a generation yet: its session timeout does not bind, since a client of
     /// JoinGroup v0 to v3 does not know its id before.
     pub(crate) is_new: bool,
+    /// It was outdated, so its requests get UNKNOWN_MEMBER_ID. It stays until a new member joins or
+    /// its session ends: an empty group would accept the old positions, which aiokafka commits without
+    /// a member ID before it joins again.
+    pub(crate) is_fenced: bool,
     /// The order of joining, by which a new leader is chosen.
     pub(crate) seniority: u64,
     pub(crate) session: MemberSession,

@@ -91,32 +91,38 @@ impl ClassicGroup {
             };
         }
         match self.validate_member(&leaving.member_id, leaving.instance_id.as_deref()) {
-            Ok(()) => {
+            Err(error) if !self.is_fenced(&leaving.member_id) => error,
+            _ => {
                 self.remove_member(step, &leaving.member_id);
                 ErrorCode::None
             }
-            Err(error) => error,
         }
     }
 
     /// Whether this heartbeat must end the membership. A client that is already joining would keep its
     /// positions, so it gets the error in the next generation.
     pub(crate) fn is_outdated(&self, beat: &Heartbeat<'_>, image: &MetadataImage) -> bool {
-        let is_outdated =
-            |member: &Member| member.awaiting_join.is_none() && member.topics.is_outdated(image);
+        let is_outdated = |member: &Member| {
+            !member.is_fenced && member.awaiting_join.is_none() && member.topics.is_outdated(image)
+        };
         matches!(self.state, State::Stable(_) | State::PreparingRebalance(_))
             && beat.generation == self.generation
             && self.members.get(beat.member_id).is_some_and(is_outdated)
     }
 
-    /// Removes a member whose positions may belong to a deleted topic.
-    pub(crate) fn remove_outdated(&mut self, step: &mut Step<'_>, id: &str) {
-        let until = step.now.monotonic.after(self.members[id].session_timeout_ms.into());
-        self.awaits_return_until = Some(until);
-        step.out.timers.arm(until, Timer::Join(self.id.clone()));
-        self.remove_member(step, id);
-        let reason = format!("a topic of member {id} was created again");
-        self.after_removal(step, RebalanceCause::JoinedAgain, &reason);
+    /// Ends the membership of a member whose positions may belong to a deleted topic.
+    pub(crate) fn fence(&mut self, id: &str) {
+        self.members.get_mut(id).expect("it was found to be outdated").is_fenced = true;
+    }
+
+    /// Returns whether any member was fenced.
+    pub(super) fn remove_fenced(&mut self, step: &mut Step<'_>) -> bool {
+        let fenced = self.members().filter(|member| member.is_fenced);
+        let ids: Vec<MemberId> = fenced.map(|member| member.id.clone()).collect();
+        for id in &ids {
+            self.remove_member(step, id);
+        }
+        !ids.is_empty()
     }
 
     /// Starts or continues a rebalance after a member was removed.

@@ -60,6 +60,7 @@ impl ClassicGroup {
                 awaiting_join: None,
                 awaiting_sync: None,
                 is_new: false,
+                is_fenced: false,
                 seniority: 0,
                 session: MemberSession::default(),
             });

@@ -99,7 +99,7 @@ impl Coordinator {
         if let Err(error) = self.require_usable(beat.group_id) {
             return error;
         }
-        self.remove_if_outdated(now, beat);
+        self.fence_if_outdated(now, beat);
         self.with_classic(now, beat.group_id, |group, step| group.on_heartbeat(step, beat))
             .or_else(|| {
                 self.with_modern(now, beat.group_id, |group, step| {

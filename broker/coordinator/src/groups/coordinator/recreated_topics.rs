@@ -60,7 +60,7 @@ impl Coordinator {
         let is_outdated = if commit.has_member() {
             classic.members.get(commit.member_id.as_str()).is_some_and(is_affected)
         } else {
-            // Older producers do not name their member, so it can be any that is about to be removed.
+            // Older producers do not name their member, so it can be any that is outdated.
             classic
                 .members()
                 .any(|member| is_affected(member) && member.topics.is_outdated(&self.context.image))
@@ -68,14 +68,12 @@ impl Coordinator {
         if is_outdated { Err(ErrorCode::IllegalGeneration) } else { Ok(()) }
     }
 
-    /// Removes an outdated member of a classic group before its heartbeat is handled.
-    pub(super) fn remove_if_outdated(&mut self, now: Now, beat: &Heartbeat<'_>) {
+    /// Fences an outdated member of a classic group before its heartbeat is handled.
+    pub(super) fn fence_if_outdated(&mut self, now: Now, beat: &Heartbeat<'_>) {
         let group = self.groups.get(beat.group_id).and_then(Group::classic);
         if group.is_some_and(|group| group.is_outdated(beat, &self.context.image)) {
             self.commit_starts(now, beat.group_id, beat.member_id);
-            self.with_classic(now, beat.group_id, |group, step| {
-                group.remove_outdated(step, beat.member_id)
-            });
+            self.with_classic(now, beat.group_id, |group, _| group.fence(beat.member_id));
         }
     }
 
