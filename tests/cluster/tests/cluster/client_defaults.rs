@@ -269,6 +269,35 @@ fn a_producer_without_acknowledgements_may_leave_while_its_leader_is_cut_off() {
     });
 }
 
+/// Regression: the parts after the change were lost.
+#[test]
+fn a_batch_that_the_broker_splits_follows_its_leader() {
+    varve_test::run(async {
+        let cluster = start(1).await;
+        let key = vec![0; 3 << 20];
+        let timestamp = TimestampMs(cluster.wall_ms());
+        let mut batch = BatchBuilder::new(Compression::Zstd);
+        for number in 0..8 {
+            let value = number.to_string();
+            let record = NewRecord { timestamp, key: Some(&key), ..NewRecord::default() };
+            batch.push(NewRecord { value: Some(value.as_bytes()), ..record }).unwrap();
+        }
+        let frames = [request_of(&cluster, 0, 8, batch), request(&cluster, 0, 9)];
+        for follower in [2, 3] {
+            cluster.delay_syncs(BrokerId(follower), SECOND / 10, 2 * SECOND);
+        }
+        let mut stream = cluster.dial(BrokerId(1)).await.unwrap();
+        for request in &frames {
+            stream.write_all(&encode(request, KAFKA_GO.1, 0)).await.unwrap();
+        }
+        sleep(SECOND / 4).await;
+        cut_off_leader(&cluster).await;
+        assert_eq!(stored(&cluster).await, Vec::from_iter(0..10));
+        let relayed = metric(&cluster, 1, "varve_relayed_batches_total").await;
+        assert!((2..9).contains(&relayed), "the change has to come between two parts: {relayed}");
+    });
+}
+
 /// Regression: the batches of a closed connection were dropped after `limits.request_transfer_ms`.
 #[test]
 fn batches_of_a_closed_connection_outlast_a_long_cut() {

@@ -6,7 +6,7 @@
 //! slice of the request's frame until the log has written it. `produced_batches` verifies
 //! transactional batches first.
 
-mod parts;
+pub(super) mod parts;
 
 use std::cell::Cell;
 use std::cmp::Ordering;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use varve_partition::leadership::LeaderHints;
 use varve_partition::shard::HANDOVER_RELAY_PAUSE_MS;
@@ -32,7 +32,7 @@ use varve_protocol::vocabulary::{Acks, BrokerId, LeaderEpoch, PartitionIndex, To
 use varve_runtime::clock;
 use varve_sabotage::{self as sabotage, Sabotage};
 
-use super::produce::{self, StartedProduce};
+use super::produce::{self, StartedProduce, parts};
 use crate::broker::Broker;
 use crate::forward::{decode_frame, encode_frame};
 use crate::handlers::RequestContext;
@@ -75,6 +75,8 @@ pub(crate) struct RelayedProduce {
     /// The batches that were passed on at the start.
     sent: Vec<(Vec<Batch>, SentRequest)>,
     is_blocked: bool,
+    /// The batch is a part of a split one, whose turn for memory it uses.
+    is_part: bool,
 }
 
 /// One batch of the request. Its result has the same position in the response.
@@ -95,7 +97,18 @@ type Results = Vec<PartitionProduceResponse>;
 impl RelayedProduce {
     pub(crate) fn new(request: ProduceRequest, routes: Routes) -> Self {
         let began = clock::now();
-        Self { request, routes, began, local: None, sent: Vec::new(), is_blocked: true }
+        let sent = Vec::new();
+        Self { request, routes, began, local: None, sent, is_blocked: true, is_part: false }
+    }
+
+    /// Stores a part of a split batch at whichever broker leads. The connection is blocked meanwhile.
+    pub(super) fn store_part<'a>(
+        broker: &'a Arc<Broker>,
+        context: &'a RequestContext,
+        request: ProduceRequest,
+    ) -> BoxFuture<'a, ProduceResponse> {
+        let part = Self { is_part: true, ..Self::new(request, Routes::default()) };
+        Box::pin(part.finish(broker, context))
     }
 
     /// Sends all batches that cannot overtake an earlier one of their connection.
@@ -133,7 +146,7 @@ impl RelayedProduce {
     ) -> ProduceResponse {
         let local = match self.local.take() {
             Some(local) => local,
-            None => start_here(broker, context, &self.request).await,
+            None => self.start_here(broker, context, &self.request).await,
         };
         let mut response = local.finish(broker, context).await;
         for (batches, sent) in std::mem::take(&mut self.sent) {
@@ -167,7 +180,9 @@ impl RelayedProduce {
                 return stored;
             }
             if backoff_total >= BACKOFF_TOTAL_MAX || clock::since(self.began) >= self.timeout() {
-                self.routes.0.lock().is_closing |= self.request.acks == 0;
+                if self.request.acks == 0 {
+                    self.routes.on_no_leader();
+                }
                 return stored;
             }
             self.routes.on_retry(&batches);
@@ -183,7 +198,7 @@ impl RelayedProduce {
                 );
                 merge(response, batches, results);
             }
-            if self.routes.0.lock().is_closing {
+            if self.routes.is_closing() {
                 return stored;
             }
             if codes(response).any(is_misdirected) {
@@ -203,7 +218,7 @@ impl RelayedProduce {
     ) -> Results {
         let Some(leader) = leader else { return Results::new() };
         if leader == broker.metadata.broker_id() {
-            let started = start_here(broker, context, &self.part(batches)).await;
+            let started = self.start_here(broker, context, &self.part(batches)).await;
             return results_of(started.finish(broker, context).await);
         }
         let Some(request) = self.envelope(context, batches) else { return Results::new() };
@@ -211,6 +226,21 @@ impl RelayedProduce {
         match links(broker).send(leader, &owner, &request, self.timeout() + RESPONSE_MARGIN).await {
             Some(sent) => context.remotely(receive(broker, context, sent, batches)).await,
             None => Results::new(),
+        }
+    }
+
+    async fn start_here(
+        &self,
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: &ProduceRequest,
+    ) -> StartedProduce {
+        if self.is_part {
+            return Box::pin(parts::start_part(broker, context, request)).await;
+        }
+        match produce::charge_time(context, || produce::try_start(broker, context, request)) {
+            Some(started) => started,
+            None => Box::pin(produce::start_in_turn(broker, context, request)).await,
         }
     }
 
@@ -310,6 +340,14 @@ impl Routes {
         }
     }
 
+    fn on_no_leader(&self) {
+        self.0.lock().is_closing = true;
+    }
+
+    fn is_closing(&self) -> bool {
+        self.0.lock().is_closing
+    }
+
     /// The only request of the connection has finished.
     fn on_drained(&self, broker: &Broker, stored: Vec<Batch>) {
         let mut table = self.0.lock();
@@ -323,17 +361,6 @@ impl Routes {
                 table.confirmed.insert(partition, route);
             }
         }
-    }
-}
-
-async fn start_here(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: &ProduceRequest,
-) -> StartedProduce {
-    match produce::charge_time(context, || produce::try_start(broker, context, request)) {
-        Some(started) => started,
-        None => Box::pin(produce::start_in_turn(broker, context, request)).await,
     }
 }
 

@@ -2,14 +2,17 @@
 //!
 //! Its producer never learns of a rejection, so it can neither repeat a batch nor split it. The
 //! broker does both instead. Each batch takes its own turns, as if it were a request. A batch that
-//! expands too much is stored as several smaller ones, so that no reader needs more memory.
+//! expands too much is stored as several smaller ones, so that no reader needs more memory. If the
+//! leader changes meanwhile, the remaining parts are passed on.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use varve_protocol::messages::produce::{
+    PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
+};
 use varve_protocol::quota::QuotaKey;
 use varve_protocol::records::{BatchError, BatchSplitter, SplitLimits};
 use varve_runtime::spawn;
@@ -21,6 +24,7 @@ use super::{
 };
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
+use crate::handlers::records::relay::RelayedProduce;
 
 /// The records of a part, without compression. A part of a batch that expands to four times as
 /// much is smaller than that batch, even if the producer has used a higher level.
@@ -66,7 +70,10 @@ impl Appender<'_> {
     async fn append(&self, batch: Bytes) -> ErrorCode {
         let memory = self.broker.large_expansions.acquire(&self.context.gate.caller.owner()).await;
         // This also checks the rights of the client, before any work for a split.
-        let started = self.in_turn(|| self.start(batch.clone(), false)).await;
+        let Self { broker, context, .. } = *self;
+        let whole = self.request_of(batch.clone());
+        let started =
+            in_turn(broker, context, || start_fully(broker, context, &whole, false)).await;
         let is_too_costly = started.targets.iter().any(
             |target| matches!(&target.state, TargetState::Rejected(error) if error.is_too_costly),
         );
@@ -94,16 +101,23 @@ impl Appender<'_> {
             record_bytes_max: broker_expansion_limit(self.broker),
             batch_bytes_max: DECOMPRESSED_BYTES_MAX,
         };
-        let mut splitter = self.in_turn(|| BatchSplitter::new(batch, limits)).await?;
+        let Self { broker, context, .. } = *self;
+        let mut splitter = in_turn(broker, context, || BatchSplitter::new(batch, limits)).await?;
         // The parts together can be larger than the batch, which the quota has already counted.
         let mut prepaid_bytes = batch.len();
         let mut is_first = true;
-        while let Some(part) = self.in_turn(|| splitter.next_part()).await? {
+        while let Some(part) = in_turn(broker, context, || splitter.next_part()).await? {
             let extra_bytes = part.len().saturating_sub(prepaid_bytes);
             prepaid_bytes = prepaid_bytes.saturating_sub(part.len());
             self.context.charge(QuotaKey::ProducerByteRate, extra_bytes as f64);
-            let started = self.in_turn(|| self.start(part, true)).await;
-            match self.finish(started).await {
+            let request = self.request_of(part);
+            // Until a part is stored, the caller can pass the whole batch on.
+            let code = if is_first || !context.is_relayable {
+                self.finish(start_part(broker, context, &request).await).await
+            } else {
+                code_of(&RelayedProduce::store_part(broker, context, request).await)
+            };
+            match code {
                 ErrorCode::None => is_first = false,
                 // To pass the whole batch on would repeat the earlier parts.
                 ErrorCode::NotLeaderOrFollower if !is_first => {
@@ -116,35 +130,50 @@ impl Appender<'_> {
     }
 
     async fn finish(&self, started: StartedProduce) -> ErrorCode {
-        let response = started.finish(self.broker, self.context).await;
-        ErrorCode::from_code(response.responses[0].partition_responses[0].error_code)
+        code_of(&started.finish(self.broker, self.context).await)
     }
 
-    /// Other users get the processor between two calls.
-    async fn in_turn<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _turn = self.broker.long_validations.acquire(&self.context.gate.caller.owner()).await;
-        charge_time(self.context, || spawn::long_work(work))
-    }
-
-    fn start(&self, batch: Bytes, is_part: bool) -> StartedProduce {
+    fn request_of(&self, batch: Bytes) -> ProduceRequest {
         let topic = TopicProduceData {
             name: self.topic.name.clone(),
             topic_id: self.topic.topic_id,
             partition_data: vec![PartitionProduceData { index: self.index, records: Some(batch) }],
         };
-        let request = ProduceRequest {
+        ProduceRequest {
             transactional_id: self.request.transactional_id.clone(),
             acks: self.request.acks,
             timeout_ms: self.request.timeout_ms,
             topic_data: vec![topic],
-        };
-        let validator = ProduceValidator {
-            broker: self.broker,
-            context: self.context,
-            limits: shared_limits(&request, FREE_BYTES),
-            effort: Effort::Full,
-            is_part,
-        };
-        start(&validator, &request).expect("a full effort rejects what is too costly")
+        }
     }
+}
+
+/// Validates and queues a request with one part. The caller has a turn for memory.
+pub(in crate::handlers::records) async fn start_part(
+    broker: &Arc<Broker>,
+    context: &RequestContext,
+    request: &ProduceRequest,
+) -> StartedProduce {
+    in_turn(broker, context, || start_fully(broker, context, request, true)).await
+}
+
+fn start_fully(
+    broker: &Broker,
+    context: &RequestContext,
+    request: &ProduceRequest,
+    is_part: bool,
+) -> StartedProduce {
+    let limits = shared_limits(request, FREE_BYTES);
+    let validator = ProduceValidator { broker, context, limits, effort: Effort::Full, is_part };
+    start(&validator, request).expect("a full effort rejects what is too costly")
+}
+
+/// Other users get the processor between two calls.
+async fn in_turn<T>(broker: &Broker, context: &RequestContext, work: impl FnOnce() -> T) -> T {
+    let _turn = broker.long_validations.acquire(&context.gate.caller.owner()).await;
+    charge_time(context, || spawn::long_work(work))
+}
+
+fn code_of(response: &ProduceResponse) -> ErrorCode {
+    ErrorCode::from_code(response.responses[0].partition_responses[0].error_code)
 }
