@@ -61,7 +61,10 @@ impl World {
                 self.machines.iter().map(|machine| machine.disk.bytes_used()).collect();
             self.trace.line(self.now_us, format_args!("full disks: {used:?} bytes used"));
         }
-        self.check_room()?;
+        if let Err(violation) = self.check_room() {
+            // The stage ends in a violation if the files are never removed.
+            return if self.awaits_stalled_removal() { Ok(false) } else { Err(violation) };
+        }
         if self.full_disks.kept.sent_count == RECORDS {
             // A disk that removes files too slowly really needs the room.
             if remedy == Remedy::DeleteRecords && self.profile.maintain_us < SLOW_MAINTENANCE_US {
@@ -153,6 +156,21 @@ impl World {
         let has_moves = self.invariants.newest.move_count != self.full_disks.kept.move_count;
         (self.profile.maintain_us >= SLOW_MAINTENANCE_US || has_moves)
             && kept_bytes < ROOM_BYTES / 4
+    }
+
+    /// Whether the cluster has given the records up, while a slow job of maintenance can take 14 s to
+    /// remove them from a log.
+    fn awaits_stalled_removal(&self) -> bool {
+        let mut kept_bytes = 0;
+        let topics = self.invariants.newest.image.stored_topics();
+        for topic in topics.filter(|topic| &*topic.name == CHURNING_TOPIC) {
+            if topic.deleted_by.is_some() {
+                kept_bytes += TOPIC_RECORDS.unsigned_abs() * VALUE_BYTES as u64;
+            }
+            let trims = topic.partitions.iter().flat_map(|partition| &partition.trims);
+            kept_bytes += trims.map(|trim| trim.bytes).sum::<u64>();
+        }
+        self.profile.maintain_us >= SLOW_MAINTENANCE_US && kept_bytes < ROOM_BYTES / 4
     }
 
     fn check_mistaken_topic(&self) -> CheckResult {
