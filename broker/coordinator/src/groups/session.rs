@@ -119,6 +119,11 @@ impl MemberSession {
         self.early_deadline.is_some()
     }
 
+    /// Whether the member has sent this coordinator a SyncGroup or a heartbeat.
+    pub(crate) fn has_arrived(&self) -> bool {
+        self.connection.is_some() || self.heartbeat_at.is_some()
+    }
+
     /// Whether the member's last heartbeat arrived on this connection.
     pub(crate) fn has_connection(&self, connection: ConnectionId) -> bool {
         self.connection == Some(connection)

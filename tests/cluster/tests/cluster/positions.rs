@@ -400,6 +400,39 @@ fn a_removed_member_cannot_commit_at_the_next_coordinator() {
         let offsets = [(orders(), CommittedOffset::new(100))];
         drop(member.client.admin().alter_group_offsets(GROUP, &offsets).await);
         assert_eq!(member.offsets().await[0], Some(0));
+        let began = member.cluster.now();
+        assert_eq!(member.join().await, ErrorCode::None);
+        assert!(member.cluster.now() - began < SECOND, "the group waits for no session");
+    });
+}
+
+/// Regression: aiokafka repeated such a commit until the group was empty, and accepted its old positions.
+#[test]
+fn a_removed_member_gets_its_error_also_for_a_partition_that_the_new_topic_lacks() {
+    varve_test::run(async {
+        let mut member = Member::start().await;
+        member.recreate_orders().await;
+        member.expect_removal().await;
+        for indexes in [&[0, 1][..], &[1]] {
+            let partition = |index: &i32| OffsetCommitRequestPartition {
+                partition_index: *index,
+                ..Default::default()
+            };
+            let topic = OffsetCommitRequestTopic {
+                name: "orders".to_owned(),
+                partitions: indexes.iter().map(partition).collect(),
+                ..Default::default()
+            };
+            let request = OffsetCommitRequest {
+                group_id: GROUP.to_owned(),
+                generation_id_or_member_epoch: -1,
+                topics: vec![topic],
+                ..Default::default()
+            };
+            for result in &member.call(7, &request).await.topics[0].partitions {
+                assert_eq!(ErrorCode::from_code(result.error_code), ErrorCode::UnknownMemberId);
+            }
+        }
     });
 }
 

@@ -21,6 +21,9 @@ use crate::state_machine::{Phase, Token};
 impl Coordinator {
     pub fn on_join(&mut self, now: Now, mut join: Join, token: Token) {
         let accepted = self.require_usable(&join.group_id).and_then(|()| self.validate_join(&join));
+        if accepted.is_ok() && join.member_id.is_empty() {
+            self.fence_absent_outdated(now, &join.group_id);
+        }
         let reserved = match accepted.and_then(|()| self.reserve_for_join(&join)) {
             Ok(reserved) => reserved,
             Err(error) => {

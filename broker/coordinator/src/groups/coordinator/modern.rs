@@ -55,7 +55,8 @@ impl Coordinator {
             Some(Group { kind: GroupKind::Classic(group), .. })
                 if may_convert && beat.epoch == 0 =>
             {
-                if group.members().len() >= self.context.settings.members_max {
+                let members = group.members().filter(|member| !member.is_fenced);
+                if members.count() >= self.context.settings.members_max {
                     return Err(ErrorCode::GroupMaxSizeReached.into());
                 }
                 Some(

@@ -44,6 +44,14 @@ impl Coordinator {
         }
     }
 
+    /// Whether the group exists, and rejects this commit with UNKNOWN_MEMBER_ID.
+    #[must_use]
+    pub fn lacks_member_of(&self, commit: &Commit) -> bool {
+        self.groups.get(commit.group_id.as_str()).is_some_and(|group| {
+            group.validate_commit(commit, false) == Err(ErrorCode::UnknownMemberId)
+        })
+    }
+
     /// Offsets outside of a transaction are durable.
     pub(super) fn on_committed(&mut self, id: &str, offsets: Vec<(String, i32, Committed)>) {
         let event = GroupEvent::OffsetsCommitted { count: offsets.len() };

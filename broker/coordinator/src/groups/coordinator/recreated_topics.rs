@@ -72,9 +72,28 @@ impl Coordinator {
     pub(super) fn fence_if_outdated(&mut self, now: Now, beat: &Heartbeat<'_>) {
         let group = self.groups.get(beat.group_id).and_then(Group::classic);
         if group.is_some_and(|group| group.is_outdated(beat, &self.context.image)) {
-            self.commit_starts(now, beat.group_id, beat.member_id);
-            self.with_classic(now, beat.group_id, |group, _| group.fence(beat.member_id));
+            self.fence(now, beat.group_id, beat.member_id);
         }
+    }
+
+    /// Before a new member joins. An earlier coordinator may have fenced the outdated members that have
+    /// not reached this one. They would not return, and the rebalance would wait for their sessions.
+    pub(super) fn fence_absent_outdated(&mut self, now: Now, group_id: &str) {
+        let Some(group) = self.groups.get(group_id).and_then(Group::classic) else { return };
+        let absent = group.members().filter(|member| {
+            !member.session.has_arrived()
+                && member.awaiting_join.is_none()
+                && member.awaiting_sync.is_none()
+                && member.topics.is_outdated(&self.context.image)
+        });
+        for id in Vec::from_iter(absent.map(|member| member.id.clone())) {
+            self.fence(now, group_id, &id);
+        }
+    }
+
+    fn fence(&mut self, now: Now, group_id: &str, member_id: &str) {
+        self.commit_starts(now, group_id, member_id);
+        self.with_classic(now, group_id, |group, _| group.fence(member_id));
     }
 
     /// The leader's assignment makes the group forget revoked topics, and the members then fetch their

@@ -45,7 +45,8 @@ impl Coordinator {
         group.map_or(Ok(()), |group| self.check_unwritten(group))?;
         let known = group.and_then(|group| {
             let replaced = join.instance_id.as_ref().and_then(|id| group.static_members.get(id));
-            group.members.get(replaced.map_or(join.member_id.as_str(), |id| id))
+            let own = group.members.get(replaced.map_or(join.member_id.as_str(), |id| id));
+            own.or_else(|| group.members().find(|member| member.is_fenced))
         });
         let known = known.map(size_of_member).or(modern.map(size_of_modern)).unwrap_or(0);
         let growth = member_bytes(&join.client_id, join.instance_id.as_deref(), &join.protocols)

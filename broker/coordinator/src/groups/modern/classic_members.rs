@@ -46,7 +46,8 @@ impl ModernGroup {
         group.rebalances = classic.rebalances.clone();
         let mut claims = Vec::new();
         // An outdated member must join again without its positions.
-        for old in classic.members().filter(|old| !old.topics.is_outdated(image)) {
+        for old in classic.members().filter(|old| !old.is_fenced && !old.topics.is_outdated(image))
+        {
             let assignment = Assignment::decode(old.assignment.clone()).ok();
             let assignment = assignment
                 .filter(|assignment| assignment.user_data.as_ref().is_none_or(Bytes::is_empty));

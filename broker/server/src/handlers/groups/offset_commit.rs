@@ -25,12 +25,22 @@ impl Handler for OffsetCommitRequest {
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let image = broker.metadata.committed();
         let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
-        let (offsets, rejections) = split_rejected(&image, metadata_bytes_max, &self);
-        let error = if offsets.is_empty() {
-            ErrorCode::None
+        let (offsets, mut rejections) = split_rejected(&image, metadata_bytes_max, &self);
+        let requested = commit_of(context, &self, offsets);
+        let error = if requested.offsets.is_empty() {
+            let checked =
+                broker.groups.plan(&self.group_id, |core, _| Ok(core.lacks_member_of(&requested)));
+            if checked.await == Ok(true) { ErrorCode::UnknownMemberId } else { ErrorCode::None }
         } else {
-            context.remotely(commit(broker, context, &self, offsets)).await
+            context.remotely(commit(broker, context, requested)).await
         };
+        // Kafka reports the partition first. But aiokafka then repeats the commit without end, instead
+        // of joining again, until an empty group accepts its positions in a deleted topic.
+        if error == ErrorCode::UnknownMemberId {
+            for rejection in &mut rejections {
+                rejection.take_if(|code| *code == ErrorCode::UnknownTopicOrPartition);
+            }
+        }
         context.note_error_or_none(error);
         context.note_codes(rejections.iter().flatten().map(|error| error.code()));
         // All offsets that were not rejected share the result of the commit.
@@ -113,16 +123,12 @@ fn accept<'a>(
     Ok(topic)
 }
 
-async fn commit(
-    broker: &Arc<Broker>,
+fn commit_of(
     context: &RequestContext,
     request: &OffsetCommitRequest,
     offsets: Vec<CommitOffset>,
-) -> ErrorCode {
-    if let Err(error) = broker.groups.ensure().await {
-        return error;
-    }
-    let commit = Commit {
+) -> Commit {
+    Commit {
         owner: context.gate.caller.owner(),
         group_id: request.group_id.clone(),
         member_id: request.member_id.clone(),
@@ -131,7 +137,13 @@ async fn commit(
         offsets,
         retention_ms: (request.retention_time_ms >= 0).then_some(request.retention_time_ms),
         knows_member_epochs: context.api_version >= NOT_FOUND_VERSION_MIN,
-    };
+    }
+}
+
+async fn commit(broker: &Arc<Broker>, context: &RequestContext, commit: Commit) -> ErrorCode {
+    if let Err(error) = broker.groups.ensure().await {
+        return error;
+    }
     if commit.generation < 0 {
         // The IDs of Java's admin clients are `adminclient-N` by default.
         let is_admin =
