@@ -40,6 +40,7 @@ use crate::lag::LagMeter;
 use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
 use crate::mirroring::Mirrors;
+use crate::relay_links::Relays;
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::security::Security;
@@ -82,6 +83,8 @@ pub struct Broker {
     pub(crate) produce_log_limit: LogRateLimit<ErrorCode>,
     /// Forwards requests to the controller. `None` in a cluster of one broker.
     pub(crate) forwarder: Option<Arc<Forwarder>>,
+    /// `None` in a cluster of one broker.
+    pub(crate) relays: Option<Relays>,
     /// Limits what this broker sends to replicas that are not in sync.
     pub(crate) throttle: Arc<ReplicationThrottle>,
     /// Held while replicas or a permit are planned, which reads all partitions.

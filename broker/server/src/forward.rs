@@ -43,7 +43,6 @@ use varve_runtime::clock;
 use varve_runtime::fair_semaphore::{FairSemaphore, Permit};
 
 use crate::metadata_log::{ControllerGateway, MetadataHandle};
-use crate::relay_links::RelayLinks;
 
 /// How long a request waits until a controller is known.
 const CONTROLLER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,7 +71,6 @@ pub(crate) struct Forwarder {
     metadata: MetadataHandle,
     turns: ForwardTurns,
     catch_up: Arc<SharedCheck>,
-    pub(crate) relay_links: RelayLinks,
 }
 
 /// Why a request could not be forwarded.
@@ -91,9 +89,8 @@ pub(crate) enum ForwardError {
 
 impl Forwarder {
     pub(crate) fn new(peers: Peers, metadata: MetadataHandle) -> Forwarder {
-        let relay_links = RelayLinks::new(peers.clone());
         let turns = ForwardTurns::new();
-        Forwarder { peers, metadata, turns, catch_up: Arc::default(), relay_links }
+        Forwarder { peers, metadata, turns, catch_up: Arc::default() }
     }
 
     /// Waits until a client may forward a request of this size. `None` after [`FORWARD_TIMEOUT`].

@@ -22,6 +22,21 @@ const USER_REQUESTS_MAX: usize = 48;
 /// A handshake with TLS needs four round trips, also between continents.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[derive(Debug)]
+pub(crate) struct Relays {
+    pub(crate) batches: RelayLinks,
+    /// For the parts of split batches. A split blocks the connection on which its batch has arrived,
+    /// so two brokers would otherwise wait for each other.
+    pub(crate) parts: RelayLinks,
+}
+
+impl Relays {
+    pub(crate) fn new(peers: &Peers) -> Self {
+        let links = || RelayLinks { peers: peers.clone(), open: Arc::default() };
+        Self { batches: links(), parts: links() }
+    }
+}
+
 /// Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct RelayLinks {
@@ -40,10 +55,6 @@ struct RelayLink {
 pub(crate) type SentRequest = Pin<Box<dyn Future<Output = Option<ForwardResponse>> + Send + Sync>>;
 
 impl RelayLinks {
-    pub(crate) fn new(peers: Peers) -> Self {
-        Self { peers, open: Arc::default() }
-    }
-
     /// Sends a request at once, if the connection is open and has room. `None` if it is not sent.
     pub(crate) fn try_send(
         &self,

@@ -64,6 +64,7 @@ use crate::metadata_log::{
 };
 use crate::mirroring::{Mirrors, Sources};
 use crate::ports::{ClientPort, InternalPort};
+use crate::relay_links::Relays;
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::secrets::Secrets;
@@ -474,6 +475,7 @@ impl Joined {
             vitals: Arc::clone(&bound.monitor.vitals),
             memory,
             budgets,
+            relays: forwarder.as_ref().map(|forwarder| Relays::new(forwarder.peers())),
             forwarder,
             throttle: cluster
                 .membership

@@ -216,7 +216,12 @@ fn start_slowly(
     request: &ProduceRequest,
     effort: Effort,
 ) -> Option<StartedProduce> {
-    let free_bytes = if effort == Effort::Full { FREE_BYTES } else { QUICK_FREE_BYTES };
+    let free_bytes = match effort {
+        Effort::Full => FREE_BYTES,
+        // The sender of a part holds a turn for memory, so the part must not wait for one here.
+        _ if context.gate.caller.is_relayed => ORDINARY_BATCH_BYTES_MAX,
+        _ => QUICK_FREE_BYTES,
+    };
     let limits = shared_limits(request, free_bytes);
     let validator = ProduceValidator { broker, context, limits, effort, is_part: false };
     spawn::long_work(|| start(&validator, request))

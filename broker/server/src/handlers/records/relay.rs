@@ -60,7 +60,7 @@ pub(crate) fn is_needed(
     let has_producer =
         |batch: &Bytes| BatchHeader::parse(batch).is_ok_and(|header| header.has_producer());
     (request.acks == 0 || context.api_version <= VERSION_MAX)
-        && broker.forwarder.is_some()
+        && broker.relays.is_some()
         && !context.is_overdue
         && !produce::batches(request).any(has_producer)
 }
@@ -124,7 +124,12 @@ impl RelayedProduce {
             let sent = leader.filter(|_| self.routes.are_confirmed(&batches)).and_then(|leader| {
                 let owner = context.gate.caller.owner();
                 let request = self.envelope(context, &batches)?;
-                links(broker).try_send(leader, &owner, &request, self.timeout() + RESPONSE_MARGIN)
+                self.links(broker).try_send(
+                    leader,
+                    &owner,
+                    &request,
+                    self.timeout() + RESPONSE_MARGIN,
+                )
             });
             match sent {
                 Some(sent) => self.sent.push((batches, sent)),
@@ -223,7 +228,11 @@ impl RelayedProduce {
         }
         let Some(request) = self.envelope(context, batches) else { return Results::new() };
         let owner = context.gate.caller.owner();
-        match links(broker).send(leader, &owner, &request, self.timeout() + RESPONSE_MARGIN).await {
+        match self
+            .links(broker)
+            .send(leader, &owner, &request, self.timeout() + RESPONSE_MARGIN)
+            .await
+        {
             Some(sent) => context.remotely(receive(broker, context, sent, batches)).await,
             None => Results::new(),
         }
@@ -286,6 +295,11 @@ impl RelayedProduce {
         let client_id = Some(context.client_id.clone());
         let frame = encode_frame(&self.part(batches), context.api_version, client_id)?;
         Some(ForwardRequest { frame, is_relayed: true, ..context.gate.caller.envelope() })
+    }
+
+    fn links<'a>(&self, broker: &'a Broker) -> &'a RelayLinks {
+        let relays = broker.relays.as_ref().expect("only a broker with peers passes batches on");
+        if self.is_part { &relays.parts } else { &relays.batches }
     }
 
     fn timeout(&self) -> Duration {
@@ -404,10 +418,6 @@ async fn receive(
     let stored_count = results.iter().filter(|result| result.error_code == 0).count();
     broker.metrics.storage.relayed_batches.add(stored_count as u64);
     results
-}
-
-fn links(broker: &Broker) -> &RelayLinks {
-    &broker.forwarder.as_ref().expect("only a broker with peers passes batches on").relay_links
 }
 
 fn leadership_of(broker: &Broker, partition: &TopicIdPartition) -> Option<Leadership> {
