@@ -177,7 +177,7 @@ pub use record::{
 };
 pub use stats::{ConsumerStats, ProducerStats};
 pub use varve_protocol::codec::{Secret, Text};
-pub use varve_protocol::messages::commit_remote_logs::RemoteLog;
+pub use varve_protocol::messages::commit_remote_logs::{RemoteKind, RemoteLog};
 pub use varve_protocol::messages::count_unread::Unread;
 pub use varve_protocol::messages::describe_activity as activity;
 pub use varve_protocol::messages::describe_events::{DescribedOperation, Subject, Transition};

@@ -236,7 +236,7 @@ impl Replica {
         // Tombstones stay until every replica has applied them, and the copy in the bucket has them.
         let Some(leader) = self.leader() else { return };
         let mut cleaned_end = leader.compacted_end_of_all(self.compacted_end(cx.log));
-        if (self.settings.tiering == Tiering::Copied || remote.is_backup)
+        if (self.settings.tiering == Tiering::Copied || remote.is_backup())
             && !sabotage::is_on(Sabotage::CopyWithoutTombstones)
         {
             cleaned_end = cleaned_end.min(remote.end);
@@ -1472,8 +1472,8 @@ fn lacks_uploaded(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
     if facts.start > remote.end || sabotage::is_on(Sabotage::IgnoreRemoteEnd) {
         return false;
     }
-    let has_diverged =
-        facts.start < remote.end && remote.end_epoch.0 >= 0 && !has_last_epoch(log, &remote);
+    let has_diverged = facts.start < remote.end
+        && remote.end_epoch.is_some_and(|epoch| !has_last_epoch(log, remote.end, epoch));
     let needed_end = if sabotage::is_on(Sabotage::LeadWithoutMarkers) {
         remote.end
     } else {
@@ -1485,29 +1485,27 @@ fn lacks_uploaded(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
 /// Whether the last uploaded record can belong to this log, judged by its epoch.
 ///
 /// A log that knows no epoch there, or a later start of the same epoch, is no proof of the opposite.
-fn has_last_epoch(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
-    let own = log.epoch_at(Offset(remote.end.0 - 1));
-    if own >= Some(remote.end_epoch) {
-        return own == Some(remote.end_epoch);
+fn has_last_epoch(log: &dyn ReplicaLog, end: Offset, end_epoch: LeaderEpoch) -> bool {
+    let own = log.epoch_at(Offset(end.0 - 1));
+    if own >= Some(end_epoch) {
+        return own == Some(end_epoch);
     }
-    let next = log.epochs().into_iter().find(|(_, start)| *start >= remote.end);
-    next.is_some_and(|(epoch, _)| {
-        epoch == remote.end_epoch || (own.is_none() && epoch > remote.end_epoch)
-    })
+    let next = log.epochs().into_iter().find(|(_, start)| *start >= end);
+    next.is_some_and(|(epoch, _)| epoch == end_epoch || (own.is_none() && epoch > end_epoch))
 }
 
 /// Whether a log that continues the uploaded records needs more than their end.
 fn needs_download(remote: &RemoteLog) -> bool {
     let remote = remote.required();
     remote.first_loaded() < remote.committed_end()
-        && (remote.is_copy || !sabotage::is_on(Sabotage::LeadWithoutMarkers))
+        && (remote.is_copy() || !sabotage::is_on(Sabotage::LeadWithoutMarkers))
 }
 
 /// Whether the bucket has the same records as this log. It does if the last records of both have
 /// the same epoch.
 fn is_uploaded(log: &dyn ReplicaLog, remote: &RemoteLog) -> bool {
     let last = Offset(log.facts().end.0 - 1);
-    remote.contains(last) && log.epoch_at(last) == Some(remote.end_epoch)
+    remote.contains(last) && remote.end_epoch.is_some_and(|epoch| log.epoch_at(last) == Some(epoch))
 }
 
 /// Whether a log has records that the bucket should have. It may be their last copy, so it stays

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteCommit, RemoteLog};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 use varve_runtime::metrics::Counter;
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -168,6 +168,20 @@ pub struct RemotePartition {
     /// Within one leader epoch, the record at an offset never changes.
     pub leader_epoch: LeaderEpoch,
     pub log: RemoteLog,
+}
+
+impl RemotePartition {
+    /// The commit that moves the pointer to `log`, in this leader epoch.
+    #[must_use]
+    pub fn commit(&self, log: RemoteLog) -> RemoteCommit {
+        RemoteCommit {
+            topic_id: self.name.topic_id,
+            partition: self.name.partition,
+            leader_epoch: self.leader_epoch,
+            log,
+            lacks_former_records: false,
+        }
+    }
 }
 
 /// The objects of one bucket.

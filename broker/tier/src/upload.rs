@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::try_join_all;
-use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteKind, RemoteLog};
 use varve_protocol::records::{BatchError, BatchHeader, Batches, patch_producer};
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{Offset, ProducerId, TimestampMs, TopicIdPartition};
 use varve_runtime::random;
 use varve_storage::{AbortedTransaction, Disk, LogReader, ProducerHistory, ReadError};
 
@@ -300,7 +300,16 @@ impl Store {
         };
         let producers = decode_producers(at, &old)?;
         let RemotePartition { name, log, .. } = *at;
-        Ok(Upload { store: self, name, log, start: log.end, next, producers, written: Vec::new() })
+        Ok(Upload {
+            store: self,
+            name,
+            log,
+            start: log.end,
+            continues_exact: log.is_exact(),
+            next,
+            producers,
+            written: Vec::new(),
+        })
     }
 
     /// Begins an upload that replaces all segments, from the start of the pointer on. Replacing only some could
@@ -315,7 +324,16 @@ impl Store {
             RemoteLog { replaced_at, lost_start, lost_end, ..empty.starting_at(at.log.log_start) };
         let (next, producers) = Default::default();
         let start = log.end;
-        Upload { store: self, name: at.name, log, start, next, producers, written: Vec::new() }
+        Upload {
+            store: self,
+            name: at.name,
+            log,
+            start,
+            continues_exact: false,
+            next,
+            producers,
+            written: Vec::new(),
+        }
     }
 
     /// Begins an upload that replaces the first lost segment and all later ones. The log must not be compacted. The
@@ -365,7 +383,7 @@ impl Store {
         }
         let manifest = retry(|| source.manifest(at)).await?;
         let mut upload = self.replace_log(&RemotePartition { name, log: empty, ..*at }, now);
-        if at.log.is_copy {
+        if at.log.is_copy() {
             upload.mark_as_copy(manifest.cleaned_end);
         }
         while upload.end() < at.log.end {
@@ -434,6 +452,8 @@ pub struct Upload<'a> {
     /// It has the old manifest until the end.
     log: RemoteLog,
     start: Offset,
+    /// Whether the segments before `start` are an exact backup.
+    continues_exact: bool,
     next: Manifest,
     producers: ProducerHistory,
     /// The paths of its objects.
@@ -456,15 +476,18 @@ impl Upload<'_> {
     /// Marks the upload as the copy of a compacted log. A new copy needs no tombstones or markers below `cleaned_end`.
     pub fn mark_as_copy(&mut self, cleaned_end: Offset) {
         // The older segments of a continued copy may still need them.
-        if !std::mem::replace(&mut self.log.is_copy, true) {
+        if !self.log.is_copy() {
             self.next.cleaned_end = cleaned_end;
         }
+        self.log = self.log.into_copy();
     }
 
-    /// Says whether this upload is a backup, and its log has not compacted the added records. The whole remote
-    /// log is [exact](RemoteLog::is_exact) if that holds for all its uploads.
-    pub fn set_exact(&mut self, is_exact: bool) {
-        self.log.is_exact = is_exact && (self.log.is_exact || self.start <= self.log.log_start);
+    /// Marks the copy as a backup, after [`Self::mark_as_copy`]. `is_whole` says that the log has not compacted the
+    /// added records. The backup is [exact](RemoteLog::is_exact) if that holds for all its uploads.
+    pub fn mark_as_backup(&mut self, is_whole: bool) {
+        let is_exact = is_whole && (self.continues_exact || self.start <= self.log.log_start);
+        self.log.kind =
+            RemoteKind::Backup { has_only_copies: self.log.has_only_copies(), is_exact };
     }
 
     /// The offset of the first added record.
@@ -526,7 +549,7 @@ impl Upload<'_> {
     pub async fn finish(mut self, high_watermark: Offset) -> Result<RemoteLog, OwnerError> {
         self.next.id = self.new_id();
         let Self { store, name, log, mut next, producers, mut written, .. } = self;
-        if !log.is_copy || log.is_exact {
+        if !log.is_copy() || log.is_exact() {
             next.producers = producers.encode(&name).into();
         }
         let path = object_path(&name, next.id, MANIFEST);
@@ -541,7 +564,8 @@ impl Upload<'_> {
         // A count that is too high would make a leader set committed records aside.
         let room = usize::try_from(high_watermark.0 - log.end.0).unwrap_or(0);
         let marker_count = i32::try_from(next.open.len().min(room)).unwrap_or(i32::MAX);
-        let end_epoch = next.epochs.last().map_or(LeaderEpoch(-1), |latest| latest.epoch);
+        let end_epoch = next.epochs.last().map(|latest| latest.epoch).filter(|epoch| epoch.0 >= 0);
+        let log = if log.is_copy() { log } else { log.into_tier() };
         Ok(RemoteLog {
             manifest: store.keep_manifest(&name, next).id,
             end_epoch,

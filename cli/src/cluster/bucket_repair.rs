@@ -353,7 +353,7 @@ impl Repair<'_> {
             at: TopicPartition::new(&topic.name, partition),
             log_start: log.log_start.0,
             ranges,
-            is_copy: log.is_copy,
+            is_copy: log.is_copy(),
             is_upload_disabled: topic.is_tiered && topic.is_upload_disabled,
             is_loading,
             local_starts: in_sync.map(|(id, replica)| (*id, replica.local_start.0)).collect(),

@@ -1,6 +1,8 @@
 //! CommitRemoteLogs (API key 30010, varve's own). The leader of partitions asks the controller to
 //! move their pointers into the bucket, and reports the upload requests that it has completed.
 
+mod layout;
+
 use std::ops::Range;
 
 use crate::codec::message;
@@ -24,47 +26,6 @@ message! {
         request: u64 = 0, 0..;
     }
 
-    /// Part of [`CommitRemoteLogsRequest`].
-    #[derive(Copy, Eq)]
-    pub struct RemoteCommit, versions 0..=0, flexible 0 {
-        topic_id: TopicId = TopicId::ZERO, 0..;
-        partition: PartitionIndex = PartitionIndex(0), 0..;
-        leader_epoch: LeaderEpoch = LeaderEpoch(-1), 0..;
-        /// The start never decreases. Without a manifest, all other fields are ignored.
-        log: RemoteLog = RemoteLog::default(), 0..;
-    }
-
-    /// The part of a partition that is in the bucket: `log_start..end`.
-    #[derive(Copy, Eq, Hash)]
-    pub struct RemoteLog, versions 0..=0, flexible 0 {
-        manifest: ObjectId = ObjectId::default(), 0..;
-        /// The first offset of the partition in any tier. Invariant: at most `end`.
-        log_start: Offset = Offset(0), 0..;
-        end: Offset = Offset(0), 0..;
-        /// The leader epoch of the last uploaded batch, if it ends at `end` and the copy is not abandoned. Otherwise -1.
-        end_epoch: LeaderEpoch = LeaderEpoch(-1), 0..;
-        /// The size of the batches, as of the leader's last commit.
-        size_bytes: u64 = 0, 0..;
-        /// From the first to the last offset whose objects are missing. Only the controller sets them.
-        lost_start: Offset = Offset(0), 0..;
-        lost_end: Offset = Offset(0), 0..;
-        /// The number of transactions that are open at `end`. Their markers are committed.
-        marker_count: i32 = 0, 0..;
-        /// Whether the replicas keep all records, because the topic is compacted or not tiered. Only a load reads a copy.
-        is_copy: bool = false, 0..;
-        /// When an upload has last replaced all segments; 0 if none has. It rises with each such upload.
-        replaced_at: TimestampMs = TimestampMs(0), 0..;
-    } tagged {
-        // Whether it is a copy that no leader has to load. If the leader's log differs, it replaces the copy.
-        0 => is_backup: bool = false, 0..;
-        // Whether all versions were copies, so that no replica has left records to the bucket. Only the controller sets it.
-        1 => has_only_copies: bool = false, 0..;
-        // Whether it is a backup with all batches of a log that was not compacted, and with their producers.
-        2 => is_exact: bool = false, 0..;
-        // Only in a commit: whether it replaces a backup with records that the log has lost.
-        3 => lacks_former_records: bool = false, 0..;
-    }
-
     /// Names an object of a partition. The default names none.
     #[derive(Copy, Eq, PartialOrd, Ord, Hash)]
     pub struct ObjectId, versions 0..=0, flexible 0 {
@@ -84,7 +45,104 @@ message! {
     }
 }
 
+/// Part of [`CommitRemoteLogsRequest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RemoteCommit {
+    pub topic_id: TopicId,
+    pub partition: PartitionIndex,
+    pub leader_epoch: LeaderEpoch,
+    /// The start never decreases. Without a manifest, all other fields are ignored.
+    pub log: RemoteLog,
+    /// Whether `log` replaces a backup with records that the leader's log has lost.
+    pub lacks_former_records: bool,
+}
+
+/// The part of a partition that is in the bucket: `log_start..end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct RemoteLog {
+    pub kind: RemoteKind,
+    /// Its version also rejects outdated uploads, so a pointer without records keeps it.
+    pub manifest: ObjectId,
+    /// The first offset of the partition in any tier. Invariant: at most `end`.
+    pub log_start: Offset,
+    pub end: Offset,
+    /// The leader epoch of the batch that ends at `end`. `None` if no uploaded batch ends there,
+    /// or if the copy is [abandoned](Self::is_abandoned).
+    pub end_epoch: Option<LeaderEpoch>,
+    /// The size of the batches, as of the leader's last commit.
+    pub size_bytes: u64,
+    /// From the first to the last offset whose objects are missing. Only the controller sets them.
+    pub lost_start: Offset,
+    pub lost_end: Offset,
+    /// The number of transactions that are open at `end`. Their markers are committed.
+    pub marker_count: i32,
+    /// When an upload has last replaced all segments; 0 if none has. It rises with each such upload.
+    pub replaced_at: TimestampMs,
+}
+
+/// What the objects of a partition are for. `docs/internals/tiering.md` lists the transitions.
+///
+/// `has_only_copies` is true if all versions were copies, so that no replica has left records to
+/// the bucket. Only the controller sets it, from the first version on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RemoteKind {
+    /// The pointer has no records, and the next upload begins a new tier, copy or backup.
+    None { has_only_copies: bool },
+    /// Brokers read the records from the bucket, and replicas may delete them.
+    /// Invariant: the pointer has records.
+    Tier,
+    /// The replicas keep all records, because the topic is compacted or a restored backup. A leader
+    /// that lacks the records must load them, and nothing else reads them.
+    Copy { has_only_copies: bool },
+    /// A copy that no leader has to load. If the leader's log differs, it replaces the backup.
+    Backup {
+        has_only_copies: bool,
+        /// Whether it has all batches of a log that was not compacted, and their producers.
+        is_exact: bool,
+    },
+}
+
 impl RemoteLog {
+    /// Whether the replicas keep all records. A backup is a copy too.
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        matches!(self.kind, RemoteKind::Copy { .. } | RemoteKind::Backup { .. })
+    }
+
+    #[must_use]
+    pub fn is_backup(&self) -> bool {
+        matches!(self.kind, RemoteKind::Backup { .. })
+    }
+
+    /// Whether this is a backup with all batches and their producers.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        matches!(self.kind, RemoteKind::Backup { is_exact: true, .. })
+    }
+
+    /// See [`RemoteKind`].
+    #[must_use]
+    pub fn has_only_copies(&self) -> bool {
+        match self.kind {
+            RemoteKind::Tier => false,
+            RemoteKind::None { has_only_copies }
+            | RemoteKind::Copy { has_only_copies }
+            | RemoteKind::Backup { has_only_copies, .. } => has_only_copies,
+        }
+    }
+
+    /// Sets [`Self::has_only_copies`]. A tier stays as it is.
+    #[must_use]
+    pub fn with_only_copies(self, has_only_copies: bool) -> Self {
+        let kind = match self.kind {
+            RemoteKind::None { .. } => RemoteKind::None { has_only_copies },
+            RemoteKind::Tier => RemoteKind::Tier,
+            RemoteKind::Copy { .. } => RemoteKind::Copy { has_only_copies },
+            RemoteKind::Backup { is_exact, .. } => RemoteKind::Backup { has_only_copies, is_exact },
+        };
+        Self { kind, ..self }
+    }
+
     #[must_use]
     pub fn has_records(&self) -> bool {
         self.log_start < self.end
@@ -98,43 +156,60 @@ impl RemoteLog {
     /// Whether the manifest has producers that a replica lacks. The replica knows those from `producers_start` on.
     #[must_use]
     pub fn completes_producers(&self, producers_start: Offset, local_start: Offset) -> bool {
-        !self.is_copy && self.log_start < producers_start.min(self.end) && local_start <= self.end
+        !self.is_copy() && self.log_start < producers_start.min(self.end) && local_start <= self.end
     }
 
     /// The part that brokers read instead of their logs. A copy has none.
     #[must_use]
     pub fn served(self) -> Self {
-        if self.is_copy { Self::default().starting_at(self.log_start) } else { self }
+        if self.is_copy() { Self::default().starting_at(self.log_start) } else { self }
     }
 
     /// The part that the log of a leader must continue. A backup has none, so it delays no election.
     #[must_use]
     pub fn required(self) -> Self {
-        if self.is_backup { self.served() } else { self }
+        if self.is_backup() { self.served() } else { self }
     }
 
     /// Whether tiering can continue this backup, if the leader's log matches it.
     #[must_use]
     pub fn can_become_tier(&self) -> bool {
-        self.is_backup && self.is_exact && self.has_records() && self.lost().is_empty()
+        self.is_exact() && self.has_records() && self.lost().is_empty()
     }
 
-    /// The same objects as a tier.
+    /// The same objects as a tier. Without records, the result is [`RemoteKind::None`].
     #[must_use]
     pub fn into_tier(self) -> Self {
-        Self { is_copy: false, is_backup: false, has_only_copies: false, is_exact: false, ..self }
+        let kind = match self.has_records() {
+            true => RemoteKind::Tier,
+            false => RemoteKind::None { has_only_copies: false },
+        };
+        Self { kind, ..self }
+    }
+
+    /// The same objects as a copy that a leader must load.
+    #[must_use]
+    pub fn into_copy(self) -> Self {
+        Self { kind: RemoteKind::Copy { has_only_copies: self.has_only_copies() }, ..self }
+    }
+
+    /// The same objects as a backup. Only an exact backup stays exact.
+    #[must_use]
+    pub fn into_backup(self) -> Self {
+        let has_only_copies = self.has_only_copies();
+        Self { kind: RemoteKind::Backup { has_only_copies, is_exact: self.is_exact() }, ..self }
     }
 
     /// Whether this is a copy that the logs need not match, because a leader has skipped a part of it.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
-        self.is_copy && self.end_epoch.0 < 0
+        self.is_copy() && self.end_epoch.is_none()
     }
 
     /// The start of a log that is loaded from the bucket. A copy is loaded as a whole.
     #[must_use]
     pub fn first_loaded(&self) -> Offset {
-        if self.is_copy { self.log_start } else { self.end }
+        if self.is_copy() { self.log_start } else { self.end }
     }
 
     /// Every log with all committed records reaches this offset.
@@ -173,16 +248,39 @@ impl RemoteLog {
         let log_start = self.log_start.max(offset);
         match log_start.cmp(&self.end) {
             std::cmp::Ordering::Less => Self { log_start, ..self },
-            std::cmp::Ordering::Equal => Self { log_start, size_bytes: 0, marker_count: 0, ..self },
-            std::cmp::Ordering::Greater => Self {
-                manifest: self.manifest,
-                log_start,
-                end: log_start,
-                is_copy: self.is_backup,
-                is_backup: self.is_backup,
-                has_only_copies: self.has_only_copies,
-                ..Self::default()
-            },
+            std::cmp::Ordering::Equal => {
+                let kind = match self.kind {
+                    RemoteKind::Tier => RemoteKind::None { has_only_copies: false },
+                    kind => kind,
+                };
+                Self { kind, log_start, size_bytes: 0, marker_count: 0, ..self }
+            }
+            std::cmp::Ordering::Greater => {
+                let has_only_copies = self.has_only_copies();
+                let kind = match self.is_backup() {
+                    true => RemoteKind::Backup { has_only_copies, is_exact: false },
+                    false => RemoteKind::None { has_only_copies },
+                };
+                Self { kind, manifest: self.manifest, log_start, end: log_start, ..Self::default() }
+            }
+        }
+    }
+}
+
+impl Default for RemoteLog {
+    /// The pointer of a new partition.
+    fn default() -> Self {
+        Self {
+            kind: RemoteKind::None { has_only_copies: false },
+            manifest: ObjectId::default(),
+            log_start: Offset(0),
+            end: Offset(0),
+            end_epoch: None,
+            size_bytes: 0,
+            lost_start: Offset(0),
+            lost_end: Offset(0),
+            marker_count: 0,
+            replaced_at: TimestampMs(0),
         }
     }
 }

@@ -465,16 +465,17 @@ impl Arguments<'_> {
         );
         if let Some(offsets) = self.range("bucket") {
             let lost = self.range("lost").unwrap_or_default();
-            assignment.remote = RemoteLog {
+            let end_epoch = self.epoch("end_epoch").unwrap_or(LeaderEpoch(1));
+            let log = RemoteLog {
                 log_start: offsets.start,
                 end: offsets.end,
-                end_epoch: self.epoch("end_epoch").unwrap_or(LeaderEpoch(1)),
+                end_epoch: (end_epoch.0 >= 0).then_some(end_epoch),
                 lost_start: lost.start,
                 lost_end: lost.end,
                 marker_count: self.number("markers").unwrap_or(0),
-                is_copy: self.flag("copy"),
                 ..RemoteLog::default()
             };
+            assignment.remote = if self.flag("copy") { log.into_copy() } else { log.into_tier() };
         }
     }
 }

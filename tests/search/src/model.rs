@@ -370,7 +370,8 @@ fn run_with_controller(event: Event, node: &mut Node, controller: &mut Controlle
                 && old.end < node.replica.positions().high_watermark
                 && let Some(end_epoch) = node.log.read(old.end).newest_epoch
             {
-                controller.set_pointer(RemoteLog { end: old.end + 1, end_epoch, ..old });
+                let log = RemoteLog { end: old.end + 1, end_epoch: Some(end_epoch), ..old };
+                controller.set_pointer(log.into_tier());
             }
         }
         _ => unreachable!("{event:?} does not concern the controller"),

@@ -9,7 +9,7 @@ use varve_metadata::record::{
 use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_URL, StaticConfig};
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE, TopicImage};
 use varve_protocol::history::OperationId;
-use varve_protocol::messages::commit_remote_logs::RemoteLog;
+use varve_protocol::messages::commit_remote_logs::{RemoteKind, RemoteLog};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
 use varve_replication::choose_replicas;
@@ -217,7 +217,13 @@ impl Restore {
 
 /// A leader must load a restored backup. It marks it as a backup again when the in-sync replicas have its records.
 fn to_load(log: RemoteLog) -> RemoteLog {
-    RemoteLog { is_backup: log.is_backup && !log.has_records(), is_exact: false, ..log }
+    match log.kind {
+        RemoteKind::Backup { .. } if log.has_records() => log.into_copy(),
+        RemoteKind::Backup { has_only_copies, .. } => {
+            RemoteLog { kind: RemoteKind::Backup { has_only_copies, is_exact: false }, ..log }
+        }
+        RemoteKind::None { .. } | RemoteKind::Tier | RemoteKind::Copy { .. } => log,
+    }
 }
 
 /// Finds a topic in the image of a backup. `own` is that of the cluster.
@@ -288,7 +294,7 @@ impl Change for RestoreTopic {
         for ((new, old), log) in partitions.zip(&self.source.partitions).zip(logs) {
             // The batches keep their epochs.
             new.leader_epoch = LeaderEpoch(old.leader_epoch.0.saturating_add(1));
-            let log = RemoteLog { has_only_copies: log.is_copy, ..*log };
+            let log = log.with_only_copies(log.is_copy());
             pointers.push(RemoteLogRecord { topic_id: self.id, partition: new.partition, log });
         }
         records.extend(pointers.into_iter().map(MetadataRecord::from));

@@ -45,7 +45,7 @@ impl Change for CommitRemoteLogs {
             let record =
                 RemoteLogRecord { topic_id: commit.topic_id, partition: commit.partition, log };
             planning.apply(Vec::from_iter((log != old).then(|| record.into())));
-            if commit.log.lacks_former_records && log.manifest != old.manifest {
+            if commit.lacks_former_records && log.manifest != old.manifest {
                 let RemoteCommit { topic_id, partition, .. } = *commit;
                 let since = planning.now;
                 hold_newest_backup(
@@ -83,7 +83,7 @@ impl CommitRemoteLogs {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         let is_backup = !topic.is_tiered();
-        if is_backup && !old.is_copy && !image.is_backed_up(topic, fixed) {
+        if is_backup && !old.is_copy() && !image.is_backed_up(topic, fixed) {
             return Err(ErrorCode::InvalidRequest);
         }
         let values = image.config_layers(None, fixed).topic_values(&topic.configs);
@@ -91,42 +91,38 @@ impl CommitRemoteLogs {
         let next = if !is_upload {
             old
         } else if new.manifest == old.manifest
-            && (new.has_records() && !new.is_copy)
+            && (new.has_records() && !new.is_copy())
             && (old.can_become_tier() && !is_backup && !values.has_policy("compact"))
         {
             // The leader has found that its log matches the backup.
             RemoteLog { size_bytes: new.size_bytes, ..old.into_tier() }
         } else if new.manifest == old.manifest {
-            let end_epoch = if new.is_abandoned() { new.end_epoch } else { old.end_epoch };
+            let end_epoch = if new.is_abandoned() { None } else { old.end_epoch };
             // The replicas have loaded a restored copy.
-            let is_backup = old.is_backup || (is_backup && old.is_copy && new.is_backup);
-            RemoteLog { size_bytes: new.size_bytes, end_epoch, is_backup, ..old }
+            let is_loaded = is_backup && old.is_copy() && new.is_backup();
+            let kept = if is_loaded { old.into_backup() } else { old };
+            RemoteLog { size_bytes: new.size_bytes, end_epoch, ..kept }
         } else if new.manifest.version == old.manifest.version + 1
             && image.bucket().usable_url().is_some()
-            && new.is_backup == is_backup
-            && new.is_copy == (is_backup || values.has_policy("compact"))
+            && new.is_backup() == is_backup
+            && new.is_copy() == (is_backup || values.has_policy("compact"))
             // A copy may lack the producers, and differ from the logs.
-            && (new.is_copy || !old.is_copy || is_replaced)
+            && (new.is_copy() || !old.is_copy() || is_replaced)
         {
             // A replacement repairs only the damage that its leader knew.
             let is_repaired =
                 is_replaced && (new.lost_start, new.lost_end) == (old.lost_start, old.lost_end);
             let audited = if is_repaired { RemoteLog::default() } else { old };
-            let has_only_copies =
-                new.is_copy && (old.has_only_copies || (is_backup && old.manifest.version == 0));
-            RemoteLog {
-                lost_start: audited.lost_start,
-                lost_end: audited.lost_end,
-                has_only_copies,
-                lacks_former_records: false,
-                ..new
-            }
+            let has_only_copies = new.is_copy()
+                && (old.has_only_copies() || (is_backup && old.manifest.version == 0));
+            RemoteLog { lost_start: audited.lost_start, lost_end: audited.lost_end, ..new }
+                .with_only_copies(has_only_copies)
         } else {
             return Err(ErrorCode::InvalidUpdateVersion);
         };
         let next = next.starting_at(old.log_start.max(new.log_start));
         // A backup follows a log that has lost records.
-        let may_shrink = old.is_backup && is_replaced;
+        let may_shrink = old.is_backup() && is_replaced;
         if next.end < old.end && !may_shrink {
             Err(ErrorCode::InvalidRequest)
         } else {

@@ -365,9 +365,9 @@ fn plan_other_bucket(
 fn may_have_partial_replicas(topic: &TopicImage) -> bool {
     topic.partitions.iter().any(|partition| {
         // Turning tiering off also increments the manifest version, unless the records become a backup.
-        let without_uploads = u64::from(!topic.is_tiered() && !partition.remote.is_backup);
+        let without_uploads = u64::from(!topic.is_tiered() && !partition.remote.is_backup());
         partition.replicas.len() > 1
-            && !partition.remote.has_only_copies
+            && !partition.remote.has_only_copies()
             && partition.remote.manifest.version > without_uploads
     })
 }

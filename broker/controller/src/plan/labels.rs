@@ -115,7 +115,7 @@ fn plan_pointers(image: &MetadataImage, label: &Label) -> Vec<MetadataRecord> {
         RemoteLogRecord {
             topic_id: label.topic_id,
             partition: PartitionIndex(index),
-            log: match is_tiered || partition.remote.is_backup {
+            log: match is_tiered || partition.remote.is_backup() {
                 true => partition.remote,
                 false => super::pointers::emptied(partition.remote),
             },

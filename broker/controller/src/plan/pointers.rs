@@ -3,7 +3,7 @@
 use varve_metadata::record::{MetadataRecord, RemoteLogRecord};
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, TopicImage};
-use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteKind, RemoteLog};
 
 use super::topics::COMPACT;
 
@@ -17,11 +17,9 @@ pub(crate) fn plan_backup_pointers(
     let plan = |topic: &TopicImage| {
         let is_backed_up = image.is_backed_up(topic, fixed);
         let is_marked = is_backed_up && layers.topic_values(&topic.configs).has_policy(COMPACT);
-        change_pointers(topic, |log| match log.is_backup {
+        change_pointers(topic, |log| match log.is_backup() {
             true if !is_backed_up => emptied(log),
-            false if is_marked && !log.has_records() => {
-                RemoteLog { is_copy: true, is_backup: true, ..log }
-            }
+            false if is_marked && !log.has_records() => log.into_backup(),
             _ => log,
         })
     };
@@ -32,7 +30,7 @@ pub(crate) fn plan_backup_pointers(
 /// removes those that its disk lacks (KIP-950).
 pub(super) fn plan_end_of_tiering(topic: &TopicImage) -> Vec<MetadataRecord> {
     change_pointers(topic, |log| match !topic.is_internal && log.has_records() {
-        true => RemoteLog { is_copy: true, is_backup: true, ..log },
+        true => log.into_backup(),
         false => emptied(log),
     })
 }
@@ -44,8 +42,9 @@ pub(super) fn plan_empty_pointers(topic: &TopicImage) -> Vec<MetadataRecord> {
 /// The next version of a pointer, without records. That version rejects running uploads.
 pub(super) fn emptied(log: RemoteLog) -> RemoteLog {
     let manifest = ObjectId { version: log.manifest.version + 1, nonce: 0 };
-    let has_only_copies = log.has_only_copies || log.manifest.version == 0;
-    RemoteLog { manifest, has_only_copies, ..RemoteLog::default() }.starting_at(log.log_start)
+    let has_only_copies = log.has_only_copies() || log.manifest.version == 0;
+    let kind = RemoteKind::None { has_only_copies };
+    RemoteLog { kind, manifest, ..RemoteLog::default() }.starting_at(log.log_start)
 }
 
 fn change_pointers(

@@ -13,7 +13,7 @@ use varve_metadata::{
     StopPermit,
 };
 use varve_protocol::messages::broker_heartbeat::{HealthReport, LogSize};
-use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteKind, RemoteLog};
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs, Offset, PartitionIndex, TopicId};
 
 use super::{apply, image_with, registration};
@@ -589,6 +589,7 @@ fn uploaded_records_stay_on_their_brokers_while_the_bucket_fails() {
     let mut cluster = Cluster::new("abc");
     cluster.create("t", 3, &[0; 6]);
     let log = RemoteLog {
+        kind: RemoteKind::Tier,
         manifest: ObjectId { version: 1, nonce: 1 },
         end: Offset(1),
         ..RemoteLog::default()

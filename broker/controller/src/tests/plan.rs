@@ -663,7 +663,7 @@ fn a_topic_that_is_rebuilt_from_a_label_keeps_its_pointers() {
     let mut image = image_with(1, &[("t", 1)]);
     let topic_id = TopicId(1);
     let partition = PartitionIndex(0);
-    let log = RemoteLog { end: Offset(50), ..<_>::default() };
+    let log = RemoteLog { end: Offset(50), ..<_>::default() }.into_tier();
     apply(&mut image, &[RemoteLogRecord { topic_id, partition, log }.into()]);
     let mut label =
         Label::of(&image, image.broker(BrokerId(1)).unwrap(), image.topic("t").unwrap());

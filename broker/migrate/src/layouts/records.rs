@@ -108,15 +108,15 @@ fn convert_pointer(former: &FormerPointer) -> RemoteLogRecord {
         manifest: ObjectId { version: former.manifest_version, nonce: former.manifest_nonce },
         log_start: former.log_start,
         end: former.end,
-        end_epoch: former.end_epoch,
+        end_epoch: (former.end_epoch.0 >= 0).then_some(former.end_epoch),
         size_bytes: former.size_bytes,
         lost_start: former.lost_start,
         lost_end: former.lost_end,
         marker_count: former.marker_count,
-        is_copy: former.is_copy,
         replaced_at: former.replaced_at,
         ..RemoteLog::default()
     };
+    let log = if former.is_copy { log.into_copy() } else { log.into_tier() };
     RemoteLogRecord { topic_id: former.topic_id, partition: former.partition, log }
 }
 

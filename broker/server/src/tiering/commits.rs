@@ -9,7 +9,6 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::{CompletedUpload, RemoteCommit, RemoteLog};
 use varve_protocol::messages::{CommitRemoteLogsRequest, CommitRemoteLogsResponse};
 use varve_protocol::vocabulary::{BrokerId, Offset};
-use varve_tier::RemotePartition;
 
 use crate::broker::Broker;
 use crate::metadata_log::MetadataHandle;
@@ -44,34 +43,25 @@ pub(crate) async fn decide_commits(
     }
 }
 
-/// Returns one result for each pointer. After an error, a commit may still have taken effect.
+/// Returns one result for each commit. After an error, a commit may still have taken effect.
 pub(super) async fn commit(
     broker: &Broker,
-    pointers: &[RemotePartition],
+    commits: &[RemoteCommit],
 ) -> Vec<Result<(), ErrorCode>> {
     let mut names = BTreeSet::new();
-    for RemotePartition { name, log, .. } in pointers {
-        assert!(names.insert(name), "a request moves each pointer once");
+    for RemoteCommit { topic_id, partition, log, .. } in commits {
+        assert!(names.insert((topic_id, partition)), "a request moves each pointer once");
         // The controller would ignore the records, and still report success.
         assert!(log.manifest.version > 0 || !log.has_records(), "records need a manifest");
     }
     let metadata = &broker.metadata;
     let own = broker.metadata.broker_id();
-    let commit = |pointer: &RemotePartition| RemoteCommit {
-        topic_id: pointer.name.topic_id,
-        partition: pointer.name.partition,
-        leader_epoch: pointer.leader_epoch,
-        log: pointer.log,
-    };
     let broker_epoch = match &broker.forwarder {
         Some(forwarder) => forwarder.peers().epoch(),
         None => metadata.load().broker(own).map(|broker| broker.epoch),
     };
-    let request = CommitRemoteLogsRequest {
-        broker_epoch,
-        commits: pointers.iter().map(commit).collect(),
-        ..Default::default()
-    };
+    let request =
+        CommitRemoteLogsRequest { broker_epoch, commits: commits.to_vec(), ..Default::default() };
     let response = match broker.forwarder.as_ref().filter(|_| !metadata.is_controller()) {
         Some(forwarder) => forwarder
             .send_until_done(&request, |response| {
@@ -81,15 +71,14 @@ pub(super) async fn commit(
             .ok(),
         None => Some(decide_commits(metadata, own, request).await),
     };
-    let Some(response) = response.filter(|response| response.results.len() == pointers.len())
-    else {
-        return vec![Err(ErrorCode::RequestTimedOut); pointers.len()];
+    let Some(response) = response.filter(|response| response.results.len() == commits.len()) else {
+        return vec![Err(ErrorCode::RequestTimedOut); commits.len()];
     };
     if tokio::time::timeout(APPLY_TIMEOUT, metadata.wait_applied(response.applied_index))
         .await
         .is_err()
     {
-        return vec![Err(ErrorCode::RequestTimedOut); pointers.len()];
+        return vec![Err(ErrorCode::RequestTimedOut); commits.len()];
     }
     response
         .results
@@ -135,8 +124,8 @@ pub(crate) async fn commit_start(
     if !is_tiered || before <= at.log.log_start {
         return Ok(());
     }
-    let pointer = RemotePartition { log: RemoteLog::default().starting_at(before), ..at };
-    commit(broker, &[pointer]).await.remove(0).map_err(|code| match code {
+    let log = RemoteLog::default().starting_at(before);
+    commit(broker, &[at.commit(log)]).await.remove(0).map_err(|code| match code {
         ErrorCode::RequestTimedOut => code,
         _ => ErrorCode::NotLeaderOrFollower,
     })

@@ -107,8 +107,8 @@ pub(super) async fn load(
 
 /// Removes the epoch from the pointer. Otherwise the next leader would find another epoch in its log, and load the copy again.
 async fn abandon_copy(broker: &Broker, at: &RemotePartition) -> Result<(), LoadError> {
-    let log = RemoteLog { end_epoch: LeaderEpoch(-1), ..at.log };
-    commit(broker, &[RemotePartition { log, ..*at }]).await.remove(0).map_err(LoadError::Commit)
+    let log = RemoteLog { end_epoch: None, ..at.log };
+    commit(broker, &[at.commit(log)]).await.remove(0).map_err(LoadError::Commit)
 }
 
 fn with_epoch(batches: &[u8], epoch: LeaderEpoch) -> Bytes {

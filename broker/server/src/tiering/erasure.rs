@@ -112,7 +112,7 @@ async fn rewrite_segment(
     let at = handle.pointer();
     let rewritten = store.rewrite_first_segment(&at, end, broker.metadata.now().wall).await;
     let log = rewritten.map_err(|error| error.to_string())?;
-    let committed = commit(broker, &[RemotePartition { log, ..at }]).await.remove(0);
+    let committed = commit(broker, &[at.commit(log)]).await.remove(0);
     committed.map_err(|code| code.message().to_owned())
 }
 

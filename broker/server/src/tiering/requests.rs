@@ -197,8 +197,10 @@ impl Worker<'_> {
             BucketRequest::Load(epoch) if epoch != at.leader_epoch => return Ok(()),
             BucketRequest::Load(epoch) => {
                 let _turn = self.loads.acquire().await;
-                let _memory =
-                    self.memory.acquire_many(if at.log.is_copy { block_permits } else { 0 }).await;
+                let _memory = self
+                    .memory
+                    .acquire_many(if at.log.is_copy() { block_permits } else { 0 })
+                    .await;
                 let mut is_begun = *begun_load == Some(epoch);
                 let result = load(broker, tier, handle, &at, &mut is_begun).await;
                 *begun_load = (is_begun && result.is_err()).then_some(epoch);

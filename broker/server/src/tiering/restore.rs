@@ -209,7 +209,7 @@ async fn write_offsets(
     let log = upload.finish(end).await?;
     assert!(log.log_start >= old.log.end, "no offset is used twice");
     assert!(log.manifest.version > old.log.manifest.version, "the new objects are not garbage");
-    assert!(log.is_copy, "the coordinator loads all offsets from the bucket");
+    assert!(log.is_copy(), "the coordinator loads all offsets from the bucket");
     Ok(log)
 }
 

@@ -23,7 +23,7 @@ use varve_partition::shard::PartitionHandle;
 use varve_protocol::ErrorCode;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::condition::BucketActivity;
-use varve_protocol::messages::commit_remote_logs::{CompletedUpload, RemoteLog};
+use varve_protocol::messages::commit_remote_logs::{CompletedUpload, RemoteCommit, RemoteLog};
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition};
 use varve_runtime::{clock, spawn};
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -152,8 +152,27 @@ enum JobError {
     Shorter(TopicIdPartition),
 }
 
+/// What a job has prepared for its commit.
+#[derive(Clone, Copy, Debug)]
+struct Outcome {
+    plan: RetentionPlan,
+    /// See [`RemoteCommit::lacks_former_records`].
+    lacks_former_records: bool,
+}
+
+impl Outcome {
+    /// A pointer that retention has not seen.
+    fn of_log(log: RemoteLog) -> Self {
+        Self::of_plan(RetentionPlan { log, first: None })
+    }
+
+    fn of_plan(plan: RetentionPlan) -> Self {
+        Self { plan, lacks_former_records: false }
+    }
+}
+
 /// The pointer that a job has started from, and the next one.
-type JobResult = (RemotePartition, Result<RetentionPlan, JobError>);
+type JobResult = (RemotePartition, Result<Outcome, JobError>);
 
 /// What the jobs share.
 struct Uploader {
@@ -181,7 +200,7 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>, memory: Arc<Semaph
         is_verified: Mutex::new(false),
     };
     let mut partitions = BTreeMap::<TopicIdPartition, Progress>::new();
-    let mut commits = Vec::<RemotePartition>::new();
+    let mut commits = Vec::<RemoteCommit>::new();
     let mut running = FuturesUnordered::<BoxFuture<'_, JobResult>>::new();
     let mut committing = Vec::new();
     let mut reporting = None::<BoxFuture<'_, Vec<CompletedUpload>>>;
@@ -221,10 +240,10 @@ pub(super) async fn run(broker: Arc<Broker>, tier: Arc<Tier>, memory: Arc<Semaph
                     }
                     vec![(at.name, Some(error.to_string()))]
                 }
-                (at, Ok(plan)) => {
+                (at, Ok(Outcome { plan, lacks_former_records })) => {
                     partitions.entry(at.name).or_default().planned = Some(plan);
                     if plan.log != at.log {
-                        commits.push(RemotePartition { log: plan.log, ..at });
+                        commits.push(RemoteCommit { lacks_former_records, ..at.commit(plan.log) });
                         continue;
                     }
                     vec![(at.name, None)]
@@ -329,7 +348,7 @@ impl Uploader {
     fn uses_bucket(&self, image: &MetadataImage, topic: &TopicImage) -> bool {
         topic.is_tiered()
             || image.is_backed_up(topic, self.broker.metadata.fixed())
-            || topic.partitions.iter().any(|partition: &PartitionImage| partition.remote.is_copy)
+            || topic.partitions.iter().any(|partition: &PartitionImage| partition.remote.is_copy())
     }
 
     fn set_rates(&self, image: &MetadataImage) {
@@ -381,31 +400,32 @@ impl Uploader {
     }
 
     /// A job can wait and upload for minutes. It deletes records only if the settings are the same after that.
-    async fn run_job(&self, handle: &PartitionHandle, job: Job) -> Result<RetentionPlan, JobError> {
-        let mut plan = self.retain_and_upload(handle, job).await?;
+    async fn run_job(&self, handle: &PartitionHandle, job: Job) -> Result<Outcome, JobError> {
+        let mut outcome = self.retain_and_upload(handle, job).await?;
+        let plan = &mut outcome.plan;
         job.check_result(&plan.log);
-        if plan.log.manifest != job.at.log.manifest || is_loaded(handle, &job.at.log, job.rules) {
-            plan.log.is_backup = job.rules.purpose == Purpose::Backup;
+        if is_loaded(handle, &job.at.log, job.rules) {
+            plan.log = plan.log.into_backup();
         }
         if job.rules.retention.is_none()
             || job.rules.limits == [None; 2]
             || plan.log.log_start <= job.at.log.log_start
         {
-            return Ok(plan);
+            return Ok(outcome);
         }
         let image = self.broker.metadata.image();
         let rules =
             image.stored_topic(job.at.name.topic_id).map(|topic| self.rules(&image, topic, false));
         let is_in_force = rules
             .is_some_and(|rules| rules.retention.is_some() && rules.limits == job.rules.limits);
-        if is_in_force { Ok(plan) } else { Err(JobError::RetentionChanged) }
+        if is_in_force { Ok(outcome) } else { Err(JobError::RetentionChanged) }
     }
 
     async fn retain_and_upload(
         &self,
         handle: &PartitionHandle,
         Job { mut at, rules, uploads }: Job,
-    ) -> Result<RetentionPlan, JobError> {
+    ) -> Result<Outcome, JobError> {
         let is_backup = rules.purpose == Purpose::Backup;
         let _backup_turn = OptionFuture::from(is_backup.then(|| self.backup_jobs.acquire())).await;
         let _turn = self.jobs.acquire().await;
@@ -415,7 +435,7 @@ impl Uploader {
         let local_start = handle.log_start();
         // Read in this order: a newer pointer can have allowed a local deletion.
         if handle.pointer().log.manifest != at.log.manifest {
-            return Ok(RetentionPlan { log: at.log, first: None });
+            return Ok(Outcome::of_log(at.log));
         }
         if local_start > at.log.end && at.log.has_records() && rules.retention.is_none() {
             return Err(JobError::NotOwned(format!(
@@ -423,23 +443,22 @@ impl Uploader {
                 at.name
             )));
         }
-        if local_start > at.log.end || rules.is_copied() || at.log.is_copy {
+        if local_start > at.log.end || rules.is_copied() || at.log.is_copy() {
             at.log = at.log.starting_at(local_start);
         }
         let store = &self.tier.store;
         if uploads && becomes_tier(handle, &at.log, rules) {
             let log = store.plan_retention(&at, Retention::default()).await?.log;
-            return Ok(RetentionPlan { log: log.into_tier(), first: None });
+            return Ok(Outcome::of_log(log.into_tier()));
         }
         // Any prefix of such records is a correct copy.
         let is_plain = !rules.is_copied()
             || (!rules.is_compacted && handle.reader().compacted_end() <= at.log.end);
         if uploads && must_replace(handle, &at.log, rules) && (at.log.has_records() || !is_plain) {
-            let log = self.replace(handle, &at, rules).await?;
-            return Ok(RetentionPlan { log: log.unwrap_or(at.log), first: None });
+            return self.replace(handle, &at, rules).await;
         }
         // A backup only follows the start of the log, which needs no manifest.
-        let plan = match at.log.is_backup {
+        let plan = match at.log.is_backup() {
             true => RetentionPlan { log: at.log, first: None },
             false => store.plan_retention(&at, rules.retention.unwrap_or_default()).await?,
         };
@@ -448,11 +467,11 @@ impl Uploader {
         }
         at.log = plan.log;
         if !uploads {
-            return Ok(plan);
+            return Ok(Outcome::of_plan(plan));
         }
         let upload = match must_replace(handle, &at.log, rules) && !at.log.has_records() {
             true => store.replace_log(&at, rules.now),
-            false if at.log.is_backup => {
+            false if at.log.is_backup() => {
                 let exact = store.plan_retention(&at, Retention::default()).await?.log;
                 store.continue_log(&RemotePartition { log: exact, ..at }).await?
             }
@@ -462,19 +481,19 @@ impl Uploader {
             true => self.upload_some(handle, upload, &at, rules).await?,
             false => self.upload_all(handle, upload, Some(at.log.end), rules).await?,
         };
-        Ok(RetentionPlan { log: log.unwrap_or(plan.log), ..plan })
+        Ok(Outcome::of_plan(RetentionPlan { log: log.unwrap_or(plan.log), ..plan }))
     }
 
-    /// Uploads the records of a pointer again. `None` if the log has no records.
+    /// Uploads the records of a pointer again. The pointer stays if the log has no records.
     async fn replace(
         &self,
         handle: &PartitionHandle,
         at: &RemotePartition,
         rules: Rules,
-    ) -> Result<Option<RemoteLog>, JobError> {
+    ) -> Result<Outcome, JobError> {
         let store = &self.tier.store;
         let upload =
-            match handle.log_start() <= at.log.log_start || at.log.is_copy || rules.is_copied() {
+            match handle.log_start() <= at.log.log_start || at.log.is_copy() || rules.is_copied() {
                 true => store.replace_log(at, rules.now),
                 false => store.replace_lost(at, rules.now).await?,
             };
@@ -487,18 +506,18 @@ impl Uploader {
             }
             log => log?,
         };
-        if let Some(log) = log.filter(|_| at.log.is_backup) {
+        if let Some(log) = log.filter(|_| at.log.is_backup()) {
             if has_diverged(handle, &at.log) {
                 tracing::warn!(
                     partition = %at.name, old_end = %at.log.end, end = %log.end,
                     "replacing a backup whose last records the log has lost, older backups still have them"
                 );
-                return Ok(Some(RemoteLog { lacks_former_records: true, ..log }));
+                return Ok(Outcome { lacks_former_records: true, ..Outcome::of_log(log) });
             } else if log.end < at.log.end {
                 return Err(JobError::Shorter(at.name));
             }
         }
-        Ok(log)
+        Ok(Outcome::of_log(log.unwrap_or(at.log)))
     }
 
     /// Uploads the next few segments. `None` if there is nothing to upload.
@@ -612,7 +631,9 @@ impl Uploader {
         rules: Rules,
     ) -> Result<RemoteLog, OwnerError> {
         let is_whole = !rules.is_compacted && handle.reader().compacted_end() <= upload.start();
-        upload.set_exact(rules.purpose == Purpose::Backup && is_whole);
+        if rules.purpose == Purpose::Backup {
+            upload.mark_as_backup(is_whole);
+        }
         let now = self.broker.metadata.now();
         let config = handle.config().unwrap_or_default();
         let expiration_ms = match self.broker.metadata.allows_expiry() {
@@ -695,10 +716,10 @@ impl Uploader {
 
     fn commit(
         &self,
-        pointers: Vec<RemotePartition>,
+        commits: Vec<RemoteCommit>,
     ) -> BoxFuture<'_, Vec<(TopicIdPartition, Option<String>)>> {
         Box::pin(async move {
-            let results = commit(&self.broker, &pointers).await;
+            let results = commit(&self.broker, &commits).await;
             let explain = |code: ErrorCode| {
                 let reason = match code {
                     ErrorCode::InvalidUpdateVersion => {
@@ -708,11 +729,10 @@ impl Uploader {
                 };
                 format!("the controller has not confirmed an upload: {reason}")
             };
-            pointers
-                .iter()
-                .zip(results)
-                .map(|(at, result)| (at.name, result.err().map(explain)))
-                .collect()
+            let names = commits.iter().map(|&RemoteCommit { topic_id, partition, .. }| {
+                TopicIdPartition { topic_id, partition }
+            });
+            names.zip(results).map(|(name, result)| (name, result.err().map(explain))).collect()
         })
     }
 }
@@ -812,7 +832,7 @@ impl Progress {
             .filter(|_| uploads);
         // An estimate could be too high, and would then delete too much.
         let local_bytes = handle.reader().segment_bytes_from(log.end);
-        let retention = rules.retention.map(|retention| match log.is_copy {
+        let retention = rules.retention.map(|retention| match log.is_copy() {
             // Tiering has just been turned on. The copy may have other records than the log.
             true => Retention::default(),
             false => Retention {
@@ -822,7 +842,7 @@ impl Progress {
                 ..retention
             },
         });
-        let moves_start = match rules.is_copied() || log.is_copy {
+        let moves_start = match rules.is_copied() || log.is_copy() {
             true => log.has_records() && retention.is_some() && handle.log_start() > log.log_start,
             false => self.needs_retention(log, retention, handle.log_start()),
         };
@@ -856,7 +876,7 @@ impl Progress {
 /// Whether the next upload replaces lost objects, or an outdated copy.
 fn must_replace(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool {
     if !rules.is_copied() {
-        return log.is_copy || (!log.lost().is_empty() && handle.log_start() <= log.lost().start);
+        return log.is_copy() || (!log.lost().is_empty() && handle.log_start() <= log.lost().start);
     }
     let is_old = || rules.now.0.saturating_sub(log.replaced_at.0) >= COPY_AGE_MS_MAX;
     let has_removed_records = || {
@@ -865,17 +885,18 @@ fn must_replace(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool
     };
     !can_continue_copy(handle, log)
         // Its epochs and open transactions may be those of another log.
-        || (log.is_backup && !log.has_records())
+        || (log.is_backup() && !log.has_records())
         || (rules.is_compacted && has_removed_records())
 }
 
 /// Whether the log lacks the last record of its backup, or has another one there.
 fn has_diverged(handle: &PartitionHandle, log: &RemoteLog) -> bool {
-    log.is_backup
+    log.is_backup()
         && log.has_records()
         && handle.log_start() < log.end
         && (handle.log_end() < log.end
-            || handle.reader().epoch_at(Offset(log.end.0 - 1)) != Some(log.end_epoch))
+            || log.is_abandoned()
+            || handle.reader().epoch_at(Offset(log.end.0 - 1)) != log.end_epoch)
 }
 
 /// Whether tiering has been turned on, and can continue the backup without another upload.
@@ -891,15 +912,15 @@ fn becomes_tier(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool
 /// Whether the in-sync replicas have the records of a restored backup, so that no later leader has to load it.
 fn is_loaded(handle: &PartitionHandle, log: &RemoteLog, rules: Rules) -> bool {
     rules.purpose == Purpose::Backup
-        && log.is_copy
-        && !log.is_backup
+        && log.is_copy()
+        && !log.is_backup()
         && handle.high_watermark() >= log.committed_end()
 }
 
 /// Whether a copy stays correct if the later records are added to it.
 fn can_continue_copy(handle: &PartitionHandle, log: &RemoteLog) -> bool {
     log.lost().is_empty()
-        && log.is_copy
+        && log.is_copy()
         && !log.is_abandoned()
         && !has_diverged(handle, log)
         && (handle.reader().cleaned_end() <= log.end

@@ -383,7 +383,7 @@ impl Invariants {
                 {
                     self.unclean.insert(tp);
                 }
-                let is_uploaded = topic.is_tiered() || now.remote.is_backup;
+                let is_uploaded = topic.is_tiered() || now.remote.is_backup();
                 if before.remote != now.remote && is_uploaded && self.has_history(tp) {
                     if settings::values(new, topic).boolean(REMOTE_SKIP_DAMAGED) {
                         // The operator has given up records.

@@ -6,7 +6,6 @@ use varve_metadata::record::{
 };
 use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_URL};
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
-use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, TopicId};
 
@@ -77,7 +76,7 @@ fn a_restore_keeps_pointers_and_skips_used_epochs_and_producer_ids() {
     // This is the second restore of the backup.
     let sequence = BucketRecord::sequence_after_restore(BucketRecord::sequence_after_restore(0));
     let bucket = BucketRecord { sequence, ..source.bucket().clone() };
-    let offsets = RemoteLog { is_copy: true, ..pointer() };
+    let offsets = pointer().into_copy();
     let restore = Restore { source, bucket, offsets: vec![offsets] };
     assert_eq!(submit(&mut image, restore.clone()), Ok(()));
     assert_eq!(partition(&image, 0).remote, pointer());

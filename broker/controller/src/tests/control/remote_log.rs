@@ -1,24 +1,20 @@
 //! The boundaries of a pointer into the bucket.
 
-use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteKind, RemoteLog};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 
 pub(super) fn pointer() -> RemoteLog {
     RemoteLog {
+        kind: RemoteKind::Tier,
         manifest: ObjectId { version: 2, nonce: 1 },
         log_start: Offset(10),
         end: Offset(100),
-        end_epoch: LeaderEpoch(0),
+        end_epoch: Some(LeaderEpoch(0)),
         size_bytes: 900,
         lost_start: Offset(40),
         lost_end: Offset(60),
         marker_count: 2,
-        is_copy: false,
         replaced_at: TimestampMs(5),
-        is_backup: false,
-        has_only_copies: false,
-        is_exact: false,
-        lacks_former_records: false,
     }
 }
 
@@ -34,7 +30,8 @@ fn replicas_keep_the_records_that_the_bucket_has_lost() {
 #[test]
 fn the_start_only_rises_and_the_end_is_exclusive() {
     let log = pointer();
-    let empty = RemoteLog { log_start: log.end, size_bytes: 0, marker_count: 0, ..log };
+    let kind = RemoteKind::None { has_only_copies: false };
+    let empty = RemoteLog { kind, log_start: log.end, size_bytes: 0, marker_count: 0, ..log };
     let end = Offset(101);
     let beyond = RemoteLog { manifest: log.manifest, log_start: end, end, ..RemoteLog::default() };
     let last = RemoteLog { log_start: Offset(99), ..log };
@@ -51,15 +48,31 @@ fn the_start_only_rises_and_the_end_is_exclusive() {
 }
 
 #[test]
+fn only_a_backup_keeps_its_kind_beyond_its_end() {
+    let none = |has_only_copies| RemoteKind::None { has_only_copies };
+    let copy = RemoteKind::Copy { has_only_copies: true };
+    let backup = |is_exact| RemoteKind::Backup { has_only_copies: true, is_exact };
+    for (kind, at_end, beyond) in [
+        (RemoteKind::Tier, none(false), none(false)),
+        (copy, copy, none(true)),
+        (backup(true), backup(true), backup(false)),
+    ] {
+        let log = RemoteLog { kind, ..pointer() };
+        let kinds = [99, 100, 101].map(|start| log.starting_at(Offset(start)).kind);
+        assert_eq!(kinds, [kind, at_end, beyond]);
+    }
+}
+
+#[test]
 fn only_a_restore_reads_a_copy() {
     let log = pointer();
-    let copy = RemoteLog { is_copy: true, ..log };
+    let copy = log.into_copy();
     assert_eq!(log.served(), log);
     assert_eq!(copy.required(), copy);
-    assert_eq!(RemoteLog { is_backup: true, ..copy }.required(), copy.served());
+    assert_eq!(copy.into_backup().required(), copy.served());
     assert_eq!(copy.served().log_start..copy.served().end, Offset(10)..Offset(10));
     assert_eq!([log.first_loaded(), copy.first_loaded()], [Offset(100), Offset(10)]);
-    assert!(!RemoteLog { end_epoch: LeaderEpoch(-1), ..log }.is_abandoned());
+    assert!(!RemoteLog { end_epoch: None, ..log }.is_abandoned());
     assert!(!copy.completes_producers(Offset(11), Offset(100)));
 }
 

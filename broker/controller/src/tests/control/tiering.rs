@@ -5,7 +5,7 @@ use std::ops::Range;
 use varve_metadata::MetadataImage;
 use varve_metadata::record::{BucketRecord, RemoteLogRecord};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteCommit, RemoteLog};
+use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteCommit, RemoteKind, RemoteLog};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs};
 
 use super::remote_log::pointer;
@@ -17,6 +17,7 @@ use crate::{CommitRemoteLogs, SetLostOffsets};
 fn an_audit_clears_only_the_range_that_it_has_verified() {
     let mut image = world(&[&[1, 2, 3]], &[("remote.storage.enable", "true")]);
     let log = RemoteLog {
+        kind: RemoteKind::Tier,
         manifest: ObjectId { version: 1, nonce: 1 },
         end: Offset(100),
         ..RemoteLog::default()
@@ -70,7 +71,7 @@ fn a_commit_advances_the_pointer_and_clears_only_repaired_damage() {
     check(intact(new), Ok(new));
     check(RemoteLog { log_start: Offset(9), ..new }, Ok(new));
     check(RemoteLog { end: Offset(99), ..new }, Err(ErrorCode::InvalidRequest));
-    check(RemoteLog { is_copy: true, ..new }, Err(ErrorCode::InvalidUpdateVersion));
+    check(new.into_copy(), Err(ErrorCode::InvalidUpdateVersion));
     for version in [1, 2, 4] {
         let manifest = ObjectId { version, nonce: 9 };
         check(RemoteLog { manifest, ..new }, Err(ErrorCode::InvalidUpdateVersion));
@@ -92,8 +93,8 @@ fn a_commit_advances_the_pointer_and_clears_only_repaired_damage() {
 fn a_repeated_commit_does_not_restore_an_abandoned_copy() {
     let mut image = tiered();
     apply(&mut image, &[topic_config("cleanup.policy", "compact")]);
-    let copy = RemoteLog { is_copy: true, ..upload() };
-    let abandoned = RemoteLog { end_epoch: LeaderEpoch(-1), ..copy };
+    let copy = upload().into_copy();
+    let abandoned = RemoteLog { end_epoch: None, ..copy };
     for (log, expected) in [(copy, copy), (abandoned, abandoned), (copy, abandoned)] {
         assert_eq!(submit(&mut image, commit(log)), [Ok(())]);
         assert_eq!(partition(&image, 0).remote, expected);
@@ -147,7 +148,13 @@ fn upload() -> RemoteLog {
 
 fn commit(log: RemoteLog) -> CommitRemoteLogs {
     let leader_epoch = LeaderEpoch(0);
-    let commit = RemoteCommit { topic_id: TOPIC, partition: PartitionIndex(0), leader_epoch, log };
+    let commit = RemoteCommit {
+        topic_id: TOPIC,
+        partition: PartitionIndex(0),
+        leader_epoch,
+        log,
+        lacks_former_records: false,
+    };
     let epoch = Some(epoch(&tiered(), 1));
     CommitRemoteLogs { leader: BrokerId(1), epoch, commits: vec![commit] }
 }

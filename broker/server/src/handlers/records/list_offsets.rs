@@ -176,7 +176,7 @@ async fn find(
         }
         LATEST_TIERED if remote.has_records() => Ok(TimestampOffset {
             offset: Offset(remote.end.0 - 1),
-            leader_epoch: remote.end_epoch,
+            leader_epoch: remote.end_epoch.unwrap_or(nothing.leader_epoch),
             ..nothing
         }),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(nothing),

@@ -190,10 +190,10 @@ fn a_backup_keeps_its_records_while_tiering_is_turned_on_and_off() {
         assert_eq!(it.backup_pointer().end, Offset(80));
         it.back_up().await;
         sleep(3 * SECOND).await;
-        assert!(!it.backup_pointer().is_copy);
+        assert!(!it.backup_pointer().is_copy());
         assert_eq!(it.backup_pointer().manifest, manifest, "nothing is uploaded again");
         it.set_topic(&OFF).await.unwrap();
-        assert!(it.backup_pointer().is_backup && it.backup_pointer().end == Offset(80));
+        assert!(it.backup_pointer().is_backup() && it.backup_pointer().end == Offset(80));
         it.send(80..90).await;
         it.back_up().await;
         assert_eq!(it.restored_numbers().await, numbers(0..90));
@@ -378,7 +378,7 @@ fn a_running_producer_loses_nothing_in_a_restored_topic() {
         it.restore_topic(number, TOPIC).await.unwrap();
         sleep(3 * SECOND).await;
         assert_eq!(it.send_same_batch().await, (0, 1));
-        assert!(it.backup_pointer().is_backup, "later elections do not load it");
+        assert!(it.backup_pointer().is_backup(), "later elections do not load it");
     });
 }
 

@@ -224,7 +224,7 @@ fn open_transactions_keep_their_outcome_wherever_the_upload_ends() {
                 let store = log.open();
                 let markers = store.continuation(&log.at, NOW).await.unwrap().markers;
                 check_markers(markers, end, open_at(end));
-                assert_eq!(log.at.log.end_epoch, epoch_at(end - 1));
+                assert_eq!(log.at.log.end_epoch, Some(epoch_at(end - 1)));
                 assert_eq!(log.at.log.size_bytes, batches(0..end).len() as u64);
                 for room in 0..3 {
                     let upload = store.continue_log(&log.at).await.unwrap();

@@ -77,7 +77,7 @@ impl Inspector {
                 && new.log_start >= old.log_start
                 && (new.end >= old.end
                     || may_be_turned_off
-                    || (old.is_backup && new.replaced_at != old.replaced_at));
+                    || (old.is_backup() && new.replaced_at != old.replaced_at));
             run.check(is_ordered, "pointers never move back", || {
                 format!("{name}: {old:?}, then {new:?}")
             });
