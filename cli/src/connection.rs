@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use varve_client::{Admin, Client, ClientConfig, ConfigError, ConnectError, ConnectHint, Secret};
+use varve_config::require_file;
 
 use super::exit::{CliError, is_connect_unreachable};
 use super::profile::{Profile, Profiles};
@@ -11,6 +12,7 @@ use super::profile::{Profile, Profiles};
 pub(crate) const DEFAULT_BROKER: &str = "127.0.0.1:9092";
 
 /// The options of every command that talks to a cluster.
+// Credential files allow hyphen values. Otherwise clap repeats a PEM text as an unknown option.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectionArgs {
@@ -23,22 +25,40 @@ pub(crate) struct ConnectionArgs {
     #[arg(short = 'X', global = true, value_name = "KEY=VALUE")]
     pub(crate) properties: Vec<String>,
     /// PEM file with the CAs to trust, for TLS and QUIC [default: VARVE_CA, or the system's CAs]
-    #[arg(long = "ca", global = true, value_name = "FILE")]
+    #[arg(long = "ca", global = true, value_name = "FILE", allow_hyphen_values = true)]
     pub(crate) ca: Option<PathBuf>,
     /// PEM file with the client certificate [default: VARVE_TLS_CERT]
-    #[arg(long, global = true, value_name = "FILE", requires = "tls_key")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        requires = "tls_key",
+        allow_hyphen_values = true
+    )]
     pub(crate) tls_cert: Option<PathBuf>,
     /// PEM file with the private key of the client certificate [default: VARVE_TLS_KEY]
-    #[arg(long, global = true, value_name = "FILE", requires = "tls_cert")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        requires = "tls_cert",
+        allow_hyphen_values = true
+    )]
     pub(crate) tls_key: Option<PathBuf>,
     /// Log in as this user, with the password in VARVE_PASSWORD or --password-file [default: VARVE_USER]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// File with the password of --user [default: VARVE_PASSWORD_FILE]
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, value_name = "FILE", allow_hyphen_values = true)]
     pub(crate) password_file: Option<PathBuf>,
     /// Log in with the OAuth token in this file [default: VARVE_TOKEN_FILE]
-    #[arg(long, global = true, value_name = "FILE", conflicts_with = "user")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        conflicts_with = "user",
+        allow_hyphen_values = true
+    )]
     pub(crate) token_file: Option<PathBuf>,
     /// File with the properties of a Java or librdkafka client
     #[arg(long, global = true, value_name = "FILE")]
@@ -93,7 +113,10 @@ impl ConnectionArgs {
             .map(str::trim)
             .filter(|address| !address.is_empty());
         let password = match file(&self.password_file, "VARVE_PASSWORD_FILE")? {
-            Some(path) => Some(read(&path)?.trim_end_matches(['\r', '\n']).to_owned()),
+            Some(path) => {
+                let text = read("--password-file or VARVE_PASSWORD_FILE", &path)?;
+                Some(text.trim_end_matches(['\r', '\n']).to_owned())
+            }
             None => variable("VARVE_PASSWORD"),
         };
         let user = self
@@ -243,7 +266,7 @@ fn client_config(given: Profile, stored: Profile) -> Result<ClientConfig, CliErr
     let mut config = match &login.command_config {
         Some(path) => {
             let failed = |problem| CliError::usage(format!("{}: {problem}", path.display()));
-            let text = read(path)?;
+            let text = read("--command-config", path)?;
             // An error about an unknown property would print a password.
             if text.split_whitespace().count() == 1 && !text.contains('=') {
                 return Err(failed("expected KEY=VALUE".to_owned())
@@ -275,7 +298,8 @@ fn client_config(given: Profile, stored: Profile) -> Result<ClientConfig, CliErr
     Ok(config)
 }
 
-fn read(path: &std::path::Path) -> Result<String, CliError> {
+fn read(option: &str, path: &std::path::Path) -> Result<String, CliError> {
+    require_file(option, path).map_err(CliError::usage)?;
     std::fs::read_to_string(path)
         .map_err(|error| CliError::usage(format!("failed to read {}: {error}", path.display())))
 }

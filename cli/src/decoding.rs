@@ -23,10 +23,10 @@ pub(crate) struct DecodingArgs {
     #[arg(long, value_name = "NAME", requires = "schema_registry")]
     schema_registry_user: Option<String>,
     /// File with the password of this user
-    #[arg(long, value_name = "FILE", requires = "schema_registry")]
+    #[arg(long, value_name = "FILE", requires = "schema_registry", allow_hyphen_values = true)]
     schema_registry_password_file: Option<PathBuf>,
     /// PEM file with the CAs of the registry [default: the system's CAs]
-    #[arg(long, value_name = "FILE", requires = "schema_registry")]
+    #[arg(long, value_name = "FILE", requires = "schema_registry", allow_hyphen_values = true)]
     schema_registry_ca: Option<PathBuf>,
 }
 

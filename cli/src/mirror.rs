@@ -305,6 +305,9 @@ impl SourceLogin {
         let first = one_source(mirrors)?;
         let default =
             MirrorConfig::default().sources_dir.join(format!("{}.properties", first.name));
+        if let Some(file) = &self.source_config {
+            varve_config::require_file("--source-config", file).map_err(CliError::usage)?;
+        }
         let file = self.source_config.as_deref().unwrap_or(&default);
         let path = file.display();
         let text = std::fs::read_to_string(file).map_err(|error| {

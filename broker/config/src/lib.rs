@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod cluster_keys;
+mod credential_file;
 mod kafka;
 mod kubernetes;
 mod listeners;
@@ -32,6 +33,7 @@ mod tests;
 
 pub use cluster_keys::cluster_setting;
 pub use cluster_keys::warn_about_ignored_keys;
+pub use credential_file::{MissingFile, require_file};
 pub use kafka::KafkaNotes;
 pub use listeners::KAFKA_LISTENER;
 pub use load::{Loaded, Origin, Sources, SourcesBuilder};

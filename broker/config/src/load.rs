@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
@@ -12,6 +12,7 @@ use varve_metadata::topic_config::TOPIC_CONFIGS;
 use varve_protocol::redaction::may_have_secret;
 
 use crate::cluster_keys::parse_setting;
+use crate::credential_file::{is_credential_key, require_file};
 use crate::kafka::{self, KafkaNotes, Properties, Translation};
 use crate::kubernetes::is_service_variable;
 use crate::machine::Machine;
@@ -100,7 +101,7 @@ pub struct Loaded {
 
 impl Loaded {
     /// Returns the effective configuration as a TOML file. With `origins`, each value is followed
-    /// by its source. It hides the secrets in URLs.
+    /// by its source. It hides the secrets in URLs, and the paths of missing credential files.
     #[must_use]
     pub fn dump(&self, origins: bool) -> String {
         let mut out = String::new();
@@ -326,19 +327,18 @@ impl Loader {
         }
     }
 
+    /// An error quotes a line only if all of it is one setting that names no credential file. Any
+    /// other line may have a secret, such as a private key that was pasted without quotes.
     fn file(&mut self, file: &str, text: &str) {
         let (table, errors) = DeTable::parse_recoverable(text);
-        if !errors.is_empty() && !file.ends_with(".toml") && Self::may_be_secret(text) {
-            let message = "invalid TOML".to_owned();
-            let location = Location::Named(file.to_owned());
-            return self.problems.push(Problem { code: "VV0101", message, location, help: None });
-        }
+        let mut invalid_lines = Vec::new();
         for error in errors {
             let span = error.span().unwrap_or(0..0);
+            invalid_lines.push(line_at(text, span.start));
             self.problems.push(Problem {
                 code: "VV0101",
                 message: format!("invalid TOML: {}", error.message()),
-                location: Location::in_source(file, text, &span),
+                location: Location::in_source(file, text, &span).without_text(),
                 help: None,
             });
         }
@@ -346,15 +346,22 @@ impl Loader {
         flatten("", table.get_ref(), &mut found);
         // The table is sorted by name. Report problems in the order of the file.
         found.sort_by_key(|assignment| assignment.key_span.start);
-        for Found { key, raw, key_span, value_span } in found {
-            let key_location = Location::in_source(file, text, &key_span);
-            let value_location = Location::in_source(file, text, &value_span);
-            let line = match &key_location {
-                Location::Line { line, .. } => *line,
-                Location::Named(_) => 0,
+        let all_lines: Vec<_> = found.iter().map(|assignment| assignment.lines(text)).collect();
+        for (Found { key, raw, key_span, value_span }, lines) in found.iter().zip(&all_lines) {
+            if invalid_lines.iter().any(|line| lines.contains(line)) {
+                continue;
+            }
+            let overlapping = all_lines
+                .iter()
+                .filter(|other| other.start() <= lines.end() && lines.start() <= other.end());
+            let is_quoted = overlapping.count() == 1 && !is_credential_key(key);
+            let locate = |span| {
+                let location = Location::in_source(file, text, span);
+                if is_quoted { location } else { location.without_text() }
             };
-            let origin = Origin::File { file: file.to_owned(), line };
-            self.assign(&key, &raw, origin, Locations { key: key_location, value: value_location });
+            let locations = Locations { key: locate(key_span), value: locate(value_span) };
+            let origin = Origin::File { file: file.to_owned(), line: *lines.start() };
+            self.assign(key, raw, origin, locations);
         }
     }
 
@@ -400,15 +407,10 @@ impl Loader {
         let key = |stem: &str| stem.to_ascii_lowercase().replace("__", ".");
         let by_file = stem.strip_suffix("_FILE").filter(|_| !self.names.contains(&key(stem)));
         let (key, value) = match by_file {
-            Some(stem) => match std::fs::read_to_string(value) {
-                Ok(text) => (key(stem), text.trim_end().to_owned()),
-                Err(error) => {
-                    self.problems.push(Problem {
-                        code: "VV0106",
-                        message: format!("failed to read the file {value:?}: {error}"),
-                        location,
-                        help: None,
-                    });
+            Some(stem) => match read_value(name, Path::new(value)) {
+                Ok(text) => (key(stem), text),
+                Err(message) => {
+                    self.problems.push(Problem { code: "VV0106", message, location, help: None });
                     return;
                 }
             },
@@ -418,16 +420,9 @@ impl Loader {
         self.assign(&key, &Raw::Word(value), origin, Locations::both(location));
     }
 
-    /// Whether a file looks like a password, a key or the settings of a client. Errors quote none of it.
-    fn may_be_secret(text: &str) -> bool {
-        !text.trim_end_matches(['=', '\n']).contains('=')
-            || text.contains("sasl.")
-            || text.contains("PRIVATE KEY")
-    }
-
     fn set_argument(&mut self, set: &str) {
-        let key = set.split(['=', ':', ' ']).next().unwrap_or_default();
-        let shown = if may_have_secret(set) { key } else { set };
+        let key = set.trim_start().split(['=', ':', ' ']).next().unwrap_or_default();
+        let shown = if is_credential_key(key) || may_have_secret(set) { key } else { set };
         let location = Location::Named(format!("--set {shown}"));
         match set.split_once('=') {
             Some((key, value)) => {
@@ -451,8 +446,9 @@ impl Loader {
         // A variable that names a file is meant for a secret.
         let is_of_file = matches!(&origin, Origin::Env(name) if name.ends_with("_FILE"));
         let hidden = Raw::Other(HIDDEN_VALUE.to_owned());
-        let shown =
-            if is_of_file || may_have_secret(&format!("{key}={raw}")) { &hidden } else { raw };
+        let is_hidden =
+            is_of_file || is_credential_key(key) || may_have_secret(&format!("{key}={raw}"));
+        let shown = if is_hidden { &hidden } else { raw };
         let path: Vec<&str> = key.split('.').collect();
         let earlier_settings = self.config.cluster.settings.clone();
         match self.config.set(&path, raw) {
@@ -474,7 +470,7 @@ impl Loader {
             Err(SetError::IsSection) => self.problems.push(Problem {
                 code: "VV0103",
                 message: format!("`{key}` is a section, not a key"),
-                location: locations.key,
+                location: locations.key.without_value(),
                 help: Some(format!("use one of its keys: {}", self.keys_below(key).join(", "))),
             }),
             Err(SetError::Expected(expected)) => self.problems.push(Problem {
@@ -554,6 +550,14 @@ impl Loader {
     }
 }
 
+/// Reads the file of a variable whose name ends with `_FILE`.
+fn read_value(variable: &str, path: &Path) -> Result<String, String> {
+    require_file(variable, path).map_err(|missing| missing.to_string())?;
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+    Ok(text.trim_end().to_owned())
+}
+
 fn value_of(config: &BrokerConfig, key: &str) -> Option<String> {
     config.values().into_iter().find(|(name, _)| name == key).map(|(_, value)| value)
 }
@@ -582,6 +586,19 @@ struct Found {
     raw: Raw,
     key_span: Range<usize>,
     value_span: Range<usize>,
+}
+
+impl Found {
+    /// The numbers of the lines of `text` that have the key and its value.
+    fn lines(&self, text: &str) -> RangeInclusive<usize> {
+        line_at(text, self.key_span.start)
+            ..=line_at(text, self.value_span.end.max(self.key_span.end))
+    }
+}
+
+/// The number of the line with this byte, from 1.
+fn line_at(text: &str, position: usize) -> usize {
+    text.bytes().take(position).filter(|byte| *byte == b'\n').count() + 1
 }
 
 fn flatten(prefix: &str, table: &DeTable<'_>, out: &mut Vec<Found>) {

@@ -75,6 +75,14 @@ impl Location {
         self
     }
 
+    /// Keeps the position in a file, but does not quote its line.
+    pub(super) fn without_text(mut self) -> Self {
+        if let Self::Line { text, .. } = &mut self {
+            *text = None;
+        }
+        self
+    }
+
     /// Returns the location of the bytes `span` in `source`.
     pub(super) fn in_source(file: &str, source: &str, span: &std::ops::Range<usize>) -> Self {
         let start = span.start.min(source.len());
@@ -87,15 +95,9 @@ impl Location {
             line: source[..start].matches('\n').count() + 1,
             column: source[line_start..start].chars().count() + 1,
             width: source[start..end].chars().count().max(1),
-            text: (!may_have_secret(text) && !is_in_pem(&source[..line_start]))
-                .then(|| text.to_owned()),
+            text: (!may_have_secret(text)).then(|| text.to_owned()),
         }
     }
-}
-
-/// Whether the line after this text is a part of a key in PEM.
-fn is_in_pem(before: &str) -> bool {
-    before.rfind("-----BEGIN") > before.rfind("-----END")
 }
 
 impl fmt::Display for Problem {

@@ -8,6 +8,7 @@ use varve_protocol::redaction::{redact_url, redact_urls};
 use varve_protocol::tls::TLS_VERSIONS;
 
 use crate::cluster_keys::cluster_setting;
+use crate::credential_file::{is_credential_key, printable_path};
 use crate::value::{ByteSize, ConfigValue, DurationMs, Raw, ReplicaCount};
 use crate::voter::Voter;
 
@@ -593,13 +594,19 @@ impl BrokerConfig {
         out
     }
 
-    /// Like [`Self::values`], but without the secrets that URLs can have.
+    /// Like [`Self::values`], but without the secrets that URLs can have, or that may stand in
+    /// place of a path.
     #[must_use]
     pub fn printable_values(&self) -> Vec<(String, String)> {
         let mut values = self.values();
         for (key, value) in &mut values {
-            let is_url = key.ends_with("url") || key.ends_with("issuer");
-            *value = if is_url { redact_url(value) } else { redact_urls(value) };
+            *value = if is_credential_key(key) {
+                printable_path(key, value)
+            } else if key.ends_with("url") || key.ends_with("issuer") {
+                redact_url(value)
+            } else {
+                redact_urls(value)
+            };
         }
         values
     }

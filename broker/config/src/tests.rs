@@ -242,6 +242,45 @@ fn errors_and_the_dump_leave_out_secrets() {
     }
 }
 
+/// A private key or a password in place of its path was repeated. No text reveals that it is a secret.
+#[test]
+fn a_credential_file_is_named_only_if_it_exists() {
+    let printed = |sources: SourcesBuilder| match sources.build().load() {
+        Ok(loaded) => loaded.dump(true),
+        Err(error) => error.to_string(),
+    };
+    let others = ["data_dir", "mirror.sources_dir", "security.audit_file"];
+    let keys = BrokerConfig::keys().into_iter().filter(|key| key.expected.contains("a path"));
+    let keys = keys.map(|key| key.name).filter(|key| !others.contains(&key.as_str()));
+    for key in keys.chain(["listeners.other.tls.key".to_owned()]) {
+        let (section, name) = key.rsplit_once('.').unwrap();
+        let variable = format!("VARVE_{}", key.to_uppercase().replace('.', "__"));
+        let files = [
+            format!("{key} = 'hunter2/a+'"),
+            format!("{key} = ['hunter2']"),
+            format!("{key} = hunter2/a+\nhunter2\nhunter2=\nhunter2==\n"),
+            format!("{section} = {{ {name} = 'hunter2', unknown = 1 }}"),
+            format!("{section} = 'hunter2'"),
+        ];
+        let files = files.map(|text| Sources::builder().text("varve.toml", &text));
+        for sources in files.into_iter().chain([
+            Sources::builder().sets([format!("{key}=hunter2")]),
+            Sources::builder().env([(variable.clone(), "hunter2".to_owned())]),
+            Sources::builder().env([(variable + "_FILE", "hunter2".to_owned())]),
+        ]) {
+            let printed = printed(sources);
+            assert!(!printed.contains("hunter2"), "{key}: {printed}");
+        }
+    }
+    let folder = env!("CARGO_MANIFEST_DIR");
+    let tls = format!("[http.tls]\ncert = '{folder}/Cargo.toml'\nkey = '{folder}/src/a/hunter2'");
+    let dump = printed(Sources::builder().text("varve.toml", &tls));
+    for line in [format!("cert = \"{folder}/Cargo.toml\""), format!("key = \"{folder}/src/***\"")] {
+        assert!(dump.contains(&format!("http.tls.{line}")), "{dump}");
+    }
+    assert!(dump.contains("http.tls.crl = \"none\""), "{dump}");
+}
+
 #[test]
 fn a_cluster_has_one_three_or_five_voters() {
     let config = accepted(

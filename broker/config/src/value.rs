@@ -283,9 +283,7 @@ impl ConfigValue for PathBuf {
     const EXPECTED: &'static str = "a path in quotes";
 
     fn read(raw: &Raw) -> Option<Self> {
-        // Errors print paths, so the content of a PEM file must not count as one.
-        let is_path = |text: &&str| !text.is_empty() && !text.contains("-----BEGIN");
-        text_of(raw).filter(is_path).map(Self::from)
+        text_of(raw).filter(|text| !text.is_empty()).map(Self::from)
     }
 
     fn show(&self) -> String {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use ureq::http::Uri;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use varve_config::SchemaRegistryConfig;
+use varve_config::{SchemaRegistryConfig, require_file};
 use varve_net::listener::read_all;
 use varve_protocol::tls::explain;
 use varve_protocol::url::is_safe_url;
@@ -42,6 +42,7 @@ impl Endpoint {
             (None, None) => None,
             (Some(_), Some(_)) if !is_safe_url(url) => return Err(OpenError::ExposedPassword),
             (Some(user), Some(path)) => {
+                require_file("schema_registry.password_file", path)?;
                 let password = std::fs::read_to_string(path)
                     .map_err(|source| OpenError::Password { path: path.clone(), source })?;
                 let login = format!("{user}:{}", password.trim_end_matches(['\r', '\n']));
@@ -50,7 +51,10 @@ impl Endpoint {
             _ => return Err(OpenError::IncompleteLogin),
         };
         let roots = match &config.ca {
-            Some(path) => read_all(path, "certificate").map_err(OpenError::Ca)?,
+            Some(path) => {
+                require_file("schema_registry.ca", path)?;
+                read_all(path, "certificate").map_err(OpenError::Ca)?
+            }
             None if is_https => rustls_native_certs::load_native_certs().certs,
             None => Vec::new(),
         };

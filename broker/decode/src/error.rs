@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::PathBuf;
 
+use varve_config::MissingFile;
 use varve_net::listener::TlsError;
 
 use crate::limits::{REFERENCES_MAX, SEPARATORS_MAX};
@@ -27,6 +28,8 @@ pub enum OpenError {
          https://"
     )]
     ExposedPassword,
+    #[error(transparent)]
+    MissingFile(#[from] MissingFile),
     #[error("failed to read the password of the schema registry from {path}: {source}")]
     Password { path: PathBuf, source: io::Error },
     #[error("failed to read the CAs of the schema registry: {0}")]

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use varve_config::{BrokerConfig, HttpTlsConfig, ListenerTlsConfig, PeerNames};
+use varve_config::{BrokerConfig, HttpTlsConfig, ListenerTlsConfig, PeerNames, require_file};
 use varve_net::listener::{Tls, TlsFiles, warn_if_readable};
 use varve_net::peers::{PeerTransport, PeerTrust};
 use varve_protocol::codec::Secret;
@@ -60,12 +60,15 @@ impl Secrets {
         let security = &config.security;
         let invalid = |key| move |problem| StartError::Security { key, problem };
         let provider =
-            match config.listeners.for_clients().any(|(_, listener)| listener.accepts_tokens()) {
-                true => Provider::open(&security.oidc)
+            if config.listeners.for_clients().any(|(_, listener)| listener.accepts_tokens()) {
+                require("security.oidc.ca", security.oidc.ca.as_deref())?;
+                Provider::open(&security.oidc)
                     .map_err(|error| error.to_string())
-                    .map_err(invalid("oidc.ca"))?,
-                false => None,
+                    .map_err(invalid("oidc.ca"))?
+            } else {
+                None
             };
+        require("security.admin_password_file", security.admin_password_file.as_deref())?;
         let admin_password = security.admin_password_file.as_deref().map(read_password).transpose();
         let security = SecurityFiles {
             rules: PrincipalRules::parse(&security.principal_rules)
@@ -84,9 +87,27 @@ fn files(paths: [&Option<PathBuf>; 4], is_certificate_optional: bool) -> Option<
 }
 
 fn open_tls(section: &str, files: Option<TlsFiles>) -> Result<Option<Tls>, StartError> {
-    let opened = files.map(Tls::open).transpose();
-    opened
+    let Some(files) = files else { return Ok(None) };
+    require_tls_files(section, "client_ca", &files)?;
+    Tls::open(files)
+        .map(Some)
         .map_err(|source| StartError::Tls { section: section.to_owned(), source: Box::new(source) })
+}
+
+/// `ca_name` is the name of the key for the CAs in this section.
+fn require_tls_files(section: &str, ca_name: &str, files: &TlsFiles) -> Result<(), StartError> {
+    let paths = [
+        ("cert", Some(files.cert.as_path())),
+        ("key", Some(files.key.as_path())),
+        (ca_name, files.ca.as_deref()),
+        ("crl", files.crl.as_deref()),
+    ];
+    paths.into_iter().try_for_each(|(name, path)| require(&format!("{section}.tls.{name}"), path))
+}
+
+/// Comes before each read, because the errors of a read print the path.
+fn require(key: &str, path: Option<&Path>) -> Result<(), StartError> {
+    Ok(path.map_or(Ok(()), |path| require_file(key, path))?)
 }
 
 fn peer_transport(config: &BrokerConfig) -> Result<PeerTransport, StartError> {
@@ -97,6 +118,7 @@ fn peer_transport(config: &BrokerConfig) -> Result<PeerTransport, StartError> {
     else {
         return Ok(PeerTransport::Tcp);
     };
+    require_tls_files("listeners.internal", "ca", &files)?;
     let names = PeerNames::parse(&tls.peer_name).expect("the configuration was checked");
     let trust = PeerTrust::open(files, names, BrokerId(config.node.id));
     let trust = trust.map_err(|source| StartError::Tls {

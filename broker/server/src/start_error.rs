@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use thiserror::Error;
+use varve_config::MissingFile;
 use varve_controller::ChangeError;
 use varve_metadata::topic_config::IgnoredSetting;
 use varve_net::listener;
@@ -25,6 +26,9 @@ pub enum StartError {
         address: SocketAddr,
         source: std::io::Error,
     },
+    /// A key, a certificate or a password is not at its path.
+    #[error(transparent)]
+    MissingFile(#[from] MissingFile),
     /// The certificates of a listener cannot be used.
     #[error("{section}.tls: {source}")]
     Tls { section: String, source: Box<listener::TlsError> },

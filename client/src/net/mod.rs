@@ -26,6 +26,7 @@ mod address;
 mod cluster;
 mod connection;
 mod connector;
+mod credential_file;
 mod dial;
 mod environment;
 mod erased;

@@ -1,7 +1,8 @@
 //! Configuration of TLS: trusted CAs, the client's certificate, and protocol versions.
 
+use super::credential_file::printable_path;
 use crate::config::{ConfigError, TlsConfig};
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use std::path::Path;
@@ -41,7 +42,7 @@ fn build(
     match (&config.certificate_file, &config.key_file) {
         (Some(certificate), Some(key)) => {
             let key_der = PrivateKeyDer::from_pem_file(key)
-                .map_err(|error| unreadable(key, "private key", &explain(&error)))?;
+                .map_err(|error| unreadable(key, "private key", &pem_problem(&error)))?;
             builder.with_client_auth_cert(certificates(certificate)?, key_der).map_err(|error| {
                 ConfigError::invalid(format!(
                     "{} with {}: {}",
@@ -86,11 +87,20 @@ pub(super) fn trusted(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let wrong = |reason: String| unreadable(path, "certificate", &reason);
     let found: Result<Vec<_>, _> =
-        CertificateDer::pem_file_iter(path).map_err(|error| wrong(error.to_string()))?.collect();
-    let found = found.map_err(|error| wrong(error.to_string()))?;
+        CertificateDer::pem_file_iter(path).map_err(|error| wrong(pem_problem(&error)))?.collect();
+    let found = found.map_err(|error| wrong(pem_problem(&error)))?;
     if found.is_empty() { Err(wrong("the file contains none".to_owned())) } else { Ok(found) }
 }
 
 fn unreadable(path: &Path, what: &str, reason: &str) -> ConfigError {
-    ConfigError::invalid(format!("failed to read a {what} from {}: {reason}", path.display()))
+    ConfigError::invalid(format!("failed to read a {what} from {}: {reason}", printable_path(path)))
+}
+
+/// rustls prints a damaged line as a list of numbers, and that line can be a whole private key.
+fn pem_problem(error: &pem::Error) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { .. } => "the file ends before its END line".to_owned(),
+        pem::Error::IllegalSectionStart { .. } => "a BEGIN line is invalid".to_owned(),
+        other => explain(other),
+    }
 }

@@ -1,8 +1,10 @@
 //! The tokens for OAUTHBEARER: from the application, from a file, or from an OpenID provider.
 
+use super::credential_file::printable_path;
 use crate::clock::{self, Instant};
 use crate::error::ConnectError;
 use std::fmt;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,8 +86,10 @@ pub(super) fn of_file(path: String) -> TokenSupplier {
     Arc::new(move || {
         let token =
             std::fs::read_to_string(&path).map(|text| Token::new(text.trim(), Duration::ZERO));
-        let failed =
-            |error| ConnectError::Token { reason: format!("{path}: {error}"), is_retriable: true };
+        let failed = |error| {
+            let reason = format!("{}: {error}", printable_path(Path::new(&path)));
+            ConnectError::Token { reason, is_retriable: true }
+        };
         Box::pin(std::future::ready(token.map_err(failed)))
     })
 }
@@ -94,6 +98,15 @@ pub(super) fn of_file(path: String) -> TokenSupplier {
 mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU32, Ordering};
+
+    #[tokio::test]
+    async fn a_token_in_place_of_its_path_is_not_repeated() {
+        let folder = env!("CARGO_MANIFEST_DIR");
+        let Err(error) = of_file(format!("{folder}/hunter2/hunter2"))().await else {
+            panic!("the file does not exist");
+        };
+        assert!(error.to_string().contains(&format!("{folder}/***: ")), "{error}");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_token_is_replaced_early_and_outlasts_its_provider() {

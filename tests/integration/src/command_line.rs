@@ -127,6 +127,59 @@ fn a_wrong_configuration_exits_with_78_and_reports_all_errors() {
     check(&["broker", "--set", "shards=many"], 78, "", "--set shards=many");
 }
 
+/// Errors repeated a private key or a password that stood in place of the path of its file.
+#[test]
+fn a_secret_in_place_of_a_path_is_not_repeated() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = folder.path().to_str().expect("a path in UTF-8");
+    check(&["security", "cert", "dev-ca", &format!("{folder}/certs")], 0, "", "");
+    let check_hidden = |line: &str, secret: &str, code: i32, expected: &str| {
+        let words = line.split(' ').map(|word| word.replace("DIR", folder));
+        let words: Vec<_> = words.map(|word| word.replace("VALUE", secret)).collect();
+        let output = varve(&words.iter().map(String::as_str).collect::<Vec<_>>());
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {printed}");
+        assert!(printed.contains(expected) && !printed.contains("hunter2"), "{line}: {printed}");
+    };
+    let tls = "broker --set data_dir=DIR/data --set listeners.kafka.tls.cert=DIR/certs/broker.pem \
+               --set listeners.kafka.tls.key=VALUE";
+    let login = "broker --check --set listeners.kafka.auth=password";
+    let registry = "broker --check --set schema_registry.url=http://127.0.0.1:1";
+    let client = "topic list --brokers tls://127.0.0.1:1";
+    let one_line = "-----BEGIN PRIVATE KEY-----hunter2-----END PRIVATE KEY-----";
+    for secret in ["hunter2", &"hunter2/a+".repeat(500), one_line] {
+        for (line, code, expected) in [
+            (tls.to_owned(), 1, "listeners.kafka.tls.key below /"),
+            (format!("{tls} --check"), 78, "listeners.kafka.tls.key below /"),
+            (format!("{tls} --dump-config"), 0, "/***\""),
+            (format!("{login} --set security.admin_password_file=VALUE"), 78, "_file below /"),
+            (
+                format!(
+                    "{registry} --set schema_registry.user=ann --set schema_registry.password_file=VALUE"
+                ),
+                78,
+                "schema_registry.password_file below /",
+            ),
+            (format!("{client} --user ann --password-file VALUE"), 2, "--password-file"),
+            (format!("{client} --command-config=VALUE"), 2, "--command-config"),
+            (
+                format!(
+                    "{client} --ca DIR/certs/ca.pem --tls-cert DIR/certs/client.pem --tls-key VALUE"
+                ),
+                2,
+                "failed to read a private key",
+            ),
+        ] {
+            check_hidden(&line, secret, code, expected);
+        }
+    }
+    std::fs::write(format!("{folder}/one-line.pem"), one_line).expect("written");
+    let damaged = format!(
+        "{client} --ca DIR/certs/ca.pem --tls-cert DIR/certs/client.pem --tls-key DIR/one-line.pem"
+    );
+    check_hidden(&damaged, "", 2, "one-line.pem: the file ends before its END line");
+}
+
 #[test]
 fn what_is_dumped_is_right() {
     let output = varve(&["broker", "--set", "rack=r1", "--dump-config", "--origin"]);

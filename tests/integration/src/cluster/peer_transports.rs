@@ -93,7 +93,7 @@ fn check_strangers(transport: PeerTransport) {
         ("client", &[lacks][..]),
         ("broker", &[lacks]),
         ("broker-3", &[lacks]),
-        ("nobody", &["nobody.pem", "failed to read"]),
+        ("nobody", &["failed to read the file of listeners.internal.tls.cert below"]),
     ] {
         let message = rejected(&cluster, &ours, certificate, quic);
         assert!(parts.iter().all(|part| message.contains(part)), "{message}");
