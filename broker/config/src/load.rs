@@ -19,7 +19,7 @@ use crate::machine::Machine;
 use crate::nearest;
 use crate::problem::{ConfigError, Location, Problem};
 use crate::schema::{BrokerConfig, HttpConfig, Section, SetError};
-use crate::value::Raw;
+use crate::value::{EMPTY_TEXT, Raw};
 
 /// A file that every broker on the machine reads first, if it exists.
 const SYSTEM_FILE: &str = "/etc/varve/varve.toml";
@@ -417,7 +417,7 @@ impl Loader {
             None => (key(stem), value.to_owned()),
         };
         let origin = Origin::Env(name.to_owned());
-        self.assign(&key, &Raw::Word(value), origin, Locations::both(location));
+        self.assign(&key, &Raw::of_word(&value), origin, Locations::both(location));
     }
 
     fn set_argument(&mut self, set: &str) {
@@ -426,8 +426,16 @@ impl Loader {
         let location = Location::Named(format!("--set {shown}"));
         match set.split_once('=') {
             Some((key, value)) => {
-                let value = value.trim().trim_matches('"').to_owned();
-                self.assign(key.trim(), &Raw::Word(value), Origin::Set, Locations::both(location));
+                let value = match value.trim() {
+                    EMPTY_TEXT => EMPTY_TEXT,
+                    value => value.trim_matches('"'),
+                };
+                self.assign(
+                    key.trim(),
+                    &Raw::of_word(value),
+                    Origin::Set,
+                    Locations::both(location),
+                );
             }
             None => self.problems.push(Problem {
                 code: "VV0101",
@@ -450,11 +458,32 @@ impl Loader {
             is_of_file || is_credential_key(key) || may_have_secret(&format!("{key}={raw}"));
         let shown = if is_hidden { &hidden } else { raw };
         let path: Vec<&str> = key.split('.').collect();
-        let earlier_settings = self.config.cluster.settings.clone();
+        let earlier = self.config.clone();
         match self.config.set(&path, raw) {
+            Ok(())
+                if raw.is_blank()
+                    && value_of(&earlier, key).is_some_and(|value| value != EMPTY_TEXT) =>
+            {
+                self.config = earlier;
+                let source = self.origins.get(key).unwrap_or(&Origin::Default);
+                self.problems.push(Problem {
+                    code: "VV0103",
+                    message: format!(
+                        "an empty value would replace the value of `{key}` ({source})"
+                    ),
+                    location: locations.value,
+                    help: Some(format!(
+                        "give it a value, or remove it; to clear the key on purpose, write \
+                         '{EMPTY_TEXT}' in a shell"
+                    )),
+                });
+            }
             Ok(()) => {
                 if key == "cluster.settings" {
-                    keep_other_settings(&mut self.config.cluster.settings, earlier_settings);
+                    keep_other_settings(
+                        &mut self.config.cluster.settings,
+                        earlier.cluster.settings,
+                    );
                 }
                 self.origins.insert(key.to_owned(), origin);
                 self.locations.insert(key.to_owned(), locations.value);
@@ -472,6 +501,12 @@ impl Loader {
                 message: format!("`{key}` is a section, not a key"),
                 location: locations.key.without_value(),
                 help: Some(format!("use one of its keys: {}", self.keys_below(key).join(", "))),
+            }),
+            Err(SetError::Expected(expected)) if raw.is_blank() => self.problems.push(Problem {
+                code: "VV0103",
+                message: format!("empty value for `{key}`: expected {expected}"),
+                location: locations.value,
+                help: None,
             }),
             Err(SetError::Expected(expected)) => self.problems.push(Problem {
                 code: "VV0103",

@@ -321,7 +321,7 @@ fn a_cluster_has_one_three_or_five_voters() {
 #[test]
 fn voters_can_be_one_word() {
     for (list, count) in
-        [("1@a:1, 2@b:1,3@c:1", 3), (r#"["1@a:1", "2@b:1", "3@[::1]:1"]"#, 3), ("", 0), ("[]", 0)]
+        [("1@a:1, 2@b:1,3@c:1", 3), (r#"["1@a:1", "2@b:1", "3@[::1]:1"]"#, 3), ("[]", 0)]
     {
         let loaded = Sources::builder().sets([format!("cluster.voters={list}")]).build().load();
         assert_eq!(loaded.expect(list).config.cluster.voters.len(), count);
@@ -389,6 +389,48 @@ fn later_layers_win() {
     assert!(dump.contains("num_partitions = 2  # varve.toml:4"), "{dump}");
     assert!(dump.contains("rack = \"env\"  # environment VARVE_RACK"), "{dump}");
     assert!(dump.contains("node.id = 1  # default"), "{dump}");
+}
+
+/// An unset variable in a template gave `auth = []`, which switched the login off.
+#[test]
+fn only_brackets_give_an_empty_list() {
+    let load = |name: &str, value: &str| {
+        let file = Sources::builder().text("varve.toml", "listeners.kafka.auth = ['password']");
+        file.env([(name.to_owned(), value.to_owned())]).build().load()
+    };
+    let lists = BrokerConfig::keys().into_iter().filter(|key| key.default.starts_with('['));
+    for key in lists.map(|key| key.name).chain(["listeners.other.auth".to_owned()]) {
+        let variable = format!("VARVE_{}", key.to_uppercase().replace('.', "__"));
+        let of_variables = ["", " ", ";", "\"\""].map(|value| load(&variable, value));
+        for loaded in of_variables.into_iter().chain([
+            load(&format!("{variable}_FILE"), "/dev/null"),
+            Sources::builder().sets([format!("{key}=")]).build().load(),
+            Sources::builder().text("varve.toml", &format!("{key} = ''")).build().load(),
+        ]) {
+            let message = loaded.expect_err(&key).to_string();
+            assert!(message.contains(&key) && message.contains("or [] for none"), "{message}");
+        }
+    }
+    assert!(!load("VARVE_LISTENERS__KAFKA__AUTH", "[]").unwrap().config.listeners.authenticate());
+}
+
+#[test]
+fn an_empty_variable_replaces_no_value() {
+    let file = || Sources::builder().text("varve.toml", "remote_storage_url = 'file:///bucket'");
+    let load = |name: &str, value: &str| {
+        let loaded = file().env([(name.to_owned(), value.to_owned())]).build().load();
+        loaded.map(|loaded| loaded.config).map_err(|error| error.to_string())
+    };
+    let message = load("VARVE_REMOTE_STORAGE_URL", "").unwrap_err();
+    assert!(message.contains("the value of `remote_storage_url` (varve.toml:1)"), "{message}");
+    let message = load("VARVE_SECURITY__OIDC__ROLES_CLAIM", "").unwrap_err();
+    assert!(message.contains("`security.oidc.roles_claim` (default)"), "{message}");
+    assert_eq!(load("VARVE_REMOTE_STORAGE_URL", "\"\"").unwrap().remote_storage_url, None);
+    let set = |value: &str| file().sets([format!("remote_storage_url={value}")]).build().load();
+    assert!(set("").is_err());
+    assert_eq!(set("\"\"").unwrap().config.remote_storage_url, None);
+    // The chart passes this for a node without a zone.
+    assert_eq!(load("VARVE_RACK", "").unwrap().rack, None);
 }
 
 #[test]

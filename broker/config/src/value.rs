@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use varve_protocol::units;
 
+/// An empty text in TOML.
+pub(crate) const EMPTY_TEXT: &str = "\"\"";
+
 /// A value as written in its source, before it is converted to the type of the key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Raw {
@@ -22,6 +25,18 @@ pub enum Raw {
     Word(String),
     /// A value that no key accepts, such as a date or an integer above 64 bits.
     Other(String),
+}
+
+impl Raw {
+    /// The value of a variable or of `--set`. `""` is an empty text on purpose, as in a file.
+    pub(crate) fn of_word(word: &str) -> Self {
+        if word == EMPTY_TEXT { Self::Text(String::new()) } else { Self::Word(word.to_owned()) }
+    }
+
+    /// Whether nothing at all was written, as for an unset variable in a template.
+    pub(crate) fn is_blank(&self) -> bool {
+        matches!(self, Self::Word(word) if word.trim().is_empty())
+    }
 }
 
 impl fmt::Display for Raw {
@@ -256,19 +271,21 @@ impl ConfigValue for String {
 }
 
 impl ConfigValue for Vec<String> {
-    const EXPECTED: &'static str = "a list of strings, such as [\"a\", \"b\"]";
+    const EXPECTED: &'static str = "a list of strings, such as [\"a\", \"b\"], or [] for none";
 
-    /// Outside of a file, `;` separates the items. In a file, one item needs no brackets.
+    /// Outside of a file, `;` separates the items. In a file, one item needs no brackets. Only
+    /// `[]` is an empty list, because a template gives an empty text for a variable that is unset.
     fn read(raw: &Raw) -> Option<Self> {
         match raw {
             Raw::Array(items) => items.iter().map(String::read).collect(),
-            Raw::Text(item) if item.is_empty() => Some(Vec::new()),
-            Raw::Text(item) => Some(vec![item.clone()]),
+            Raw::Text(item) if !item.trim().is_empty() => Some(vec![item.clone()]),
             Raw::Word(list) if list.starts_with('[') => {
                 list.parse::<toml::Value>().ok()?.try_into().ok()
             }
             Raw::Word(items) => {
-                Some(items.split(';').filter(|item| !item.is_empty()).map(str::to_owned).collect())
+                let items = items.split(';').filter(|item| !item.trim().is_empty());
+                let items: Self = items.map(str::to_owned).collect();
+                (!items.is_empty()).then_some(items)
             }
             _ => None,
         }

@@ -55,8 +55,7 @@ impl fmt::Display for Voter {
 }
 
 impl ConfigValue for Vec<Voter> {
-    const EXPECTED: &'static str =
-        "a list such as [\"1@10.0.0.1:9192\", \"2@10.0.0.2:9192\", \"3@10.0.0.3:9192\"]";
+    const EXPECTED: &'static str = "a list such as [\"1@10.0.0.1:9192\", \"2@10.0.0.2:9192\", \"3@10.0.0.3:9192\"], or [] for none";
 
     fn read(raw: &Raw) -> Option<Self> {
         match raw {
@@ -67,9 +66,8 @@ impl ConfigValue for Vec<Voter> {
                     _ => None,
                 })
                 .collect(),
-            Raw::Text(text) if text.trim().is_empty() => Some(Vec::new()),
             // Options and environment variables may omit the brackets and quotes.
-            Raw::Word(text) => {
+            Raw::Word(text) if !raw.is_blank() => {
                 let list = text.trim().trim_start_matches('[').trim_end_matches(']').trim();
                 let items = list.split_terminator(',');
                 items.map(|item| Voter::parse(item.trim().trim_matches('"'))).collect()
