@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use varve_harness::clock::wait_for;
-use varve_harness::cluster::{Cluster, PeerTransport};
+use varve_harness::cluster::{Cluster, PeerTransport, begin_member, voters_setting};
 use varve_harness::peers::{find, run, run_ok};
-use varve_harness::process::{BrokerProcess, binary};
+use varve_harness::ports::free_addresses;
+use varve_harness::process::{BrokerProcess, StartingBroker, binary};
 use varve_migrate::{DirectoryError, DirectoryMigration, DirectoryReport};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
@@ -138,6 +139,30 @@ fn a_killed_cluster_serves_all_that_it_stored() {
     let is_healthy = || varve(&folder, &format!("cluster health --brokers {brokers}")).0 == 0;
     wait_for("a healthy cluster", LIMIT, || is_healthy().then_some(()));
     ask("cluster upgrade finalize --yes", &[]);
+}
+
+/// `upgrade status` advised to go back, which is impossible, and neither command named the migration.
+#[test]
+fn the_upgrade_commands_name_a_broker_that_needs_the_migration() {
+    let folder = unpack(VERSION);
+    expect(&folder, "storage migrate broker-1/data broker-2/data", 0, &[]);
+    expect(&folder, &format!("storage migrate --bucket {BUCKET}"), 0, &[]);
+    let addresses = free_addresses(3);
+    let voters = voters_setting((1..).zip(&addresses));
+    let settings = [("cd", folder.path().to_str().unwrap())];
+    let starting = [(1, addresses[0]), (2, addresses[1])].map(|(id, address)| {
+        begin_member(&folder.path().join(format!("broker-{id}")), id, address, &voters, &settings)
+    });
+    let brokers = starting.map(StartingBroker::wait);
+    for (command, is_success) in [("status", true), ("finalize --yes", false)] {
+        let line = format!("cluster upgrade {command} --brokers {}", brokers[0].address());
+        wait_for("the advice to migrate", LIMIT, || {
+            let output = run(Command::new(binary()).args(line.split(' ')), b"", LIMIT);
+            assert_eq!(output.status.success(), is_success, "{output:?}");
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            text.contains("stop broker 3, run varve storage migrate").then_some(())
+        });
+    }
 }
 
 #[test]
