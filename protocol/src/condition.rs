@@ -61,6 +61,15 @@ variants! {
         42 => MirrorOffsetsOld { source: String, age_ms: i64 },
         /// This share group keeps the offsets of failed records. Only its coordinator reports it.
         50 => DeadLetters { group: String },
+        /// Clients cannot use these partitions, or some of their records. `error` is that of the
+        /// first partition, and may be empty.
+        60 => UnavailablePartitions { fault: PartitionFault, topic: String, partitions: Vec<PartitionIndex>, error: Text },
+        /// Replaces `UnavailablePartitions` for a user who may not describe the topic.
+        61 => HiddenUnavailablePartitions { fault: PartitionFault },
+        /// Of the whole cluster. The controller reports them with `HiddenTopics`.
+        62 => PartitionCounts { leaderless: u64, under_min_isr: u64, under_replicated: u64 },
+        /// The broker is not fenced, but has not responded to the request for its conditions.
+        63 => NoReport,
     }
 }
 
@@ -118,6 +127,17 @@ coded! {
         ProcessorLimit = 5 => "processor limit that is too low",
     }
 
+    /// Why clients cannot use a partition, although the metadata names its leader.
+    PartitionFault {
+        /// No replica has repaired the records, and the bucket lacks them.
+        CorruptRecords = 0 => "records are corrupt",
+        FailedDiskReads = 1 => "reads from the disk fail",
+        FailedBucketReads = 2 => "reads from the bucket fail",
+        MissingLog = 3 => "it has failed to create or open the log",
+        Loading = 4 => "it has not finished loading the log from the bucket",
+        FailedCoordinator = 5 => "the coordinator fails to load the log",
+    }
+
     /// What a broker does with the bucket.
     BucketActivity {
         Open = 0 => "open the bucket",
@@ -169,6 +189,7 @@ impl Condition {
             | Self::LostRecordsInBackup { topic, .. }
             | Self::MirrorHalted { topic, .. }
             | Self::MirrorSplit { topic, .. }
+            | Self::UnavailablePartitions { topic, .. }
             | Self::BucketDamage { topic, .. } => Resource::topic(topic),
             Self::DeadLetters { group } => Resource::group(group),
             Self::DiskFault { .. }
@@ -185,6 +206,9 @@ impl Condition {
             | Self::BucketFailure { .. }
             | Self::HiddenBucketDamage
             | Self::HiddenTopics
+            | Self::HiddenUnavailablePartitions { .. }
+            | Self::PartitionCounts { .. }
+            | Self::NoReport
             | Self::LookupFailure { .. }
             | Self::BudgetNearlyFull { .. }
             | Self::MemoryOvercommitted { .. }
@@ -194,7 +218,7 @@ impl Condition {
     }
 
     /// The conditions for a user who may see those of the cluster, but only some other resources.
-    /// Problems with the bucket stay without their names, so all users get the same health.
+    /// Problems stay without their names, so all users get the same health.
     pub fn visible(conditions: Vec<Self>, sees: impl Fn(Resource<'_>) -> bool) -> Vec<Self> {
         let mut visible = Vec::new();
         for condition in conditions {
@@ -220,6 +244,9 @@ impl Condition {
                 Some(Self::BucketFailure { activity, error })
             }
             Self::BucketDamage { .. } => Some(Self::HiddenBucketDamage),
+            Self::UnavailablePartitions { fault, .. } => {
+                Some(Self::HiddenUnavailablePartitions { fault })
+            }
             Self::BackupHeldBack { .. } => {
                 let error = Text::new("it waits for a topic that you may not describe");
                 Some(Self::BucketFailure { activity: BucketActivity::Backup, error })
@@ -351,6 +378,27 @@ impl fmt::Display for Condition {
                     if is_plain { group.as_str() } else { "GROUP" }
                 )
             }
+            Self::UnavailablePartitions { fault, topic, partitions, error } => {
+                let first = partitions.first().map_or(0, |first| first.0);
+                write!(f, "cannot serve {topic}/{first}")?;
+                if partitions.len() > 1 {
+                    write!(f, " and {} more", partitions.len() - 1)?;
+                }
+                write!(f, ", because {fault}")?;
+                if *error != Text::default() {
+                    write!(f, ": {error}")?;
+                }
+                write!(f, "; see `varve why partition {topic}/{first}`")
+            }
+            Self::HiddenUnavailablePartitions { fault } => {
+                write!(f, "cannot serve a topic that you may not describe, because {fault}")
+            }
+            Self::PartitionCounts { leaderless, under_min_isr, under_replicated } => write!(
+                f,
+                "counts {leaderless} partitions without a leader, {under_min_isr} with too few \
+                 in-sync replicas, and {under_replicated} that are under-replicated"
+            ),
+            Self::NoReport => f.write_str("has not reported its state"),
             Self::HiddenBucketDamage => f.write_str(
                 "has found that the bucket lacks offsets of a topic that you may not describe",
             ),

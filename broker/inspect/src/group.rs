@@ -60,6 +60,7 @@ pub async fn why_group(
                 findings = facts.broker_causes(|_| true);
                 findings
                     .extend(facts.corruptions(|at| stores_group(facts, at, name)).into_values());
+                findings.extend(facts.partition_faults(|at| stores_group(facts, at, name)));
             }
             findings.extend(join_denials.into_iter().chain(full_budgets).chain(other_denials));
             return if findings.is_empty() { Err(error) } else { Ok(findings) };
@@ -72,6 +73,9 @@ pub async fn why_group(
     let reached = case.corruptions(client).await;
     let has_reached_corruption = !reached.is_empty();
     findings.extend(reached);
+    findings.extend(facts.partition_faults(|at| {
+        lag.partition(&at.topic, at.partition).is_some_and(|lag| lag.unread.records != 0)
+    }));
     // Nobody waits for a rebalance of a share group.
     findings.extend(case.rebalances().filter(|_| !lag.is_share()));
     findings.extend(case.silent_members());

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use varve_client::acl::Resource;
 use varve_client::activity::IncidentKind;
+use varve_client::condition::{Condition, PartitionFault};
 use varve_client::{
-    Admin, Client, ErrorCode, IsolationLevel, OffsetSpec, Subject, TopicPartition,
+    Admin, Client, ErrorCode, IsolationLevel, OffsetSpec, Subject, Text, TopicPartition,
     TransactionDescription, Transition,
 };
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
@@ -88,7 +89,84 @@ impl Facts {
                 }
             }
         }
+        for UnavailablePartition { at, broker, fault, .. } in self.unavailable_partitions() {
+            if fault == PartitionFault::CorruptRecords && is_wanted(&at) {
+                found.entry(at).or_insert_with_key(|at| corrupt_records(self, at, broker));
+            }
+        }
         found
+    }
+
+    /// Why brokers cannot serve the wanted partitions, apart from [`Self::corruptions`].
+    pub(crate) fn partition_faults(
+        &self,
+        is_wanted: impl Fn(&TopicPartition) -> bool,
+    ) -> Vec<Finding> {
+        let wanted = self.unavailable_partitions().filter(|partition| is_wanted(&partition.at));
+        wanted.filter_map(UnavailablePartition::finding).collect()
+    }
+
+    fn unavailable_partitions(&self) -> impl Iterator<Item = UnavailablePartition> {
+        let mut found = Vec::new();
+        for broker in &self.overview.brokers {
+            for condition in &broker.conditions {
+                let Condition::UnavailablePartitions { fault, topic, partitions, error } =
+                    condition
+                else {
+                    continue;
+                };
+                found.extend(partitions.iter().map(|partition| UnavailablePartition {
+                    at: TopicPartition::new(topic, partition.0),
+                    broker: broker.id,
+                    fault: *fault,
+                    error: error.clone(),
+                }));
+            }
+        }
+        found.into_iter()
+    }
+}
+
+struct UnavailablePartition {
+    at: TopicPartition,
+    broker: i32,
+    fault: PartitionFault,
+    /// Of one partition of the same topic.
+    error: Text,
+}
+
+impl UnavailablePartition {
+    fn finding(self) -> Option<Finding> {
+        const WATCH: &str = "varve cluster health --watch";
+        let Self { at, broker, fault, error } = self;
+        let (kind, advice, command) = match fault {
+            PartitionFault::CorruptRecords => return None,
+            PartitionFault::FailedDiskReads => (
+                "unreadable-disk",
+                "check the disk and the permissions of the data directory",
+                WATCH,
+            ),
+            PartitionFault::FailedBucketReads => (
+                "unreadable-bucket",
+                "check the store, its credentials and its lifecycle rules; see docs/tasks/recovery/damaged-bucket.md",
+                "varve doctor",
+            ),
+            PartitionFault::MissingLog => (
+                "missing-log",
+                "see the error in the broker's log, and check its data directory; the broker keeps trying",
+                WATCH,
+            ),
+            PartitionFault::Loading => ("loading", "wait until the log is loaded", WATCH),
+            PartitionFault::FailedCoordinator => (
+                "failed-coordinator",
+                "the broker keeps trying; if this stays, see docs/tasks/recovery/corrupt-data.md",
+                WATCH,
+            ),
+        };
+        let name = format!("{}/{}", at.topic, at.partition);
+        let cause = format!("broker {broker} cannot serve {name}, because {fault}");
+        let error = (error != Text::default()).then(|| error.to_string());
+        Some(Finding::new(kind, cause).evidence(error).next(advice, command))
     }
 }
 
@@ -119,9 +197,10 @@ pub(crate) fn replica_causes(facts: &Facts, at: &TopicPartition) -> Vec<Finding>
         findings.insert(0, missing_rack(facts, partition).since(changed_ms));
     }
     let corruptions = facts.corruptions(|corrupt| corrupt == at);
-    // Followers cannot copy corrupt records.
-    let can_copy = partition.leader.is_some() && corruptions.is_empty();
-    findings.extend(corruptions.into_values());
+    let faults = facts.partition_faults(|unavailable| unavailable == at);
+    // Followers cannot copy what the leader cannot serve.
+    let can_copy = partition.leader.is_some() && corruptions.is_empty() && faults.is_empty();
+    findings.extend(corruptions.into_values().chain(faults));
     let is_explained = |id: i32| !facts.broker_causes(|broker| broker == id).is_empty();
     let behind =
         partition.replicas.iter().filter(|id| !partition.isr.contains(id) && !is_explained(**id));

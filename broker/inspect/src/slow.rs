@@ -19,6 +19,7 @@ pub fn why_slow(facts: &Facts) -> Vec<Finding> {
     let mut findings = facts.broker_causes(|_| true);
     let has_sick_broker = !findings.is_empty();
     findings.extend(facts.corruptions(|_| true).into_values());
+    findings.extend(facts.partition_faults(|_| true));
     findings.extend(facts.throttles(|_, _| true));
     for (id, incident) in facts.incidents(REJECTION_AGE_MS_MAX) {
         if incident.kind == IncidentKind::ConnectionLimit {

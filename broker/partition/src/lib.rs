@@ -3,6 +3,7 @@
 //! - [`shard`]: the threads that own the logs, and decide what each replica does.
 //! - [`replica_fetch`]: carries records from leaders to followers.
 //! - [`reader`]: reads a partition from the disk or from the bucket.
+//! - [`failed_reads`]: the reads that the broker repeats until they succeed.
 //! - [`consumer_fetch`]: serves the fetches of consumers.
 //! - [`leadership`]: finds the partition of a request, if this broker may serve it.
 //! - [`cluster_clock`]: decides whether retention may trust the clock of this broker.
@@ -10,6 +11,7 @@
 
 pub mod cluster_clock;
 pub mod consumer_fetch;
+pub mod failed_reads;
 pub mod leadership;
 pub mod metadata_lease;
 pub mod reader;

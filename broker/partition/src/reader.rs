@@ -10,6 +10,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use varve_budget::Owner;
+use varve_protocol::condition::PartitionFault;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::records::{BatchError, BatchHeader};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
@@ -89,6 +90,21 @@ pub enum ReadFailure {
     Deleting,
 }
 
+impl ReadFailure {
+    /// `None` unless the cluster is at fault.
+    #[must_use]
+    pub fn fault(&self) -> Option<PartitionFault> {
+        match self {
+            Self::Disk(ReadError::Corrupt(_)) => Some(PartitionFault::CorruptRecords),
+            Self::Disk(ReadError::Io { .. }) => Some(PartitionFault::FailedDiskReads),
+            Self::Bucket { .. } | Self::NoBucket => Some(PartitionFault::FailedBucketReads),
+            Self::Disk(ReadError::OutOfRange { .. } | ReadError::Batch { .. }) | Self::Deleting => {
+                None
+            }
+        }
+    }
+}
+
 impl<'a> PartitionReader<'a> {
     #[must_use]
     pub fn new(handle: &'a PartitionHandle, resources: &'a dyn ReadResources) -> Self {
@@ -133,7 +149,7 @@ impl<'a> PartitionReader<'a> {
         );
         polled
             .map_ok(|read| Records::downloaded(read, request.lists_aborted))
-            .map_err(|error| source.failure(error))
+            .map_err(|error| self.noted(request.offsets.start, source.failure(error)))
     }
 
     /// The first batch that ends after an offset, even if it is not committed.
@@ -148,7 +164,8 @@ impl<'a> PartitionReader<'a> {
             Err(error) => self.fall_back(offset, error)?,
         };
         let read = source.bucket.read(&source.at, offset, 1).await;
-        Ok(Records::downloaded(read.map_err(|error| source.failure(error))?, false))
+        let read = read.map_err(|error| self.noted(offset, source.failure(error)))?;
+        Ok(Records::downloaded(read, false))
     }
 
     /// The first record below `upper` with this timestamp or a later one. `None` stands for the
@@ -192,7 +209,8 @@ impl<'a> PartitionReader<'a> {
                 }
             }
         };
-        let found = self.open_bucket(log_start, is_disk_corrupt)?.look_up(search).await?;
+        let found = self.open_bucket(log_start, is_disk_corrupt)?.look_up(search).await;
+        let found = found.map_err(|failure| self.noted(log_start, failure))?;
         let found = found.filter(|record| record.offset < upper);
         // The bucket has the earlier records, so unreadable local ones do not matter then.
         if wanted.is_some() && found.is_some() {
@@ -225,7 +243,8 @@ impl<'a> PartitionReader<'a> {
         let find = move |bucket: Arc<RemoteReader>, at| async move {
             bucket.end_of_epoch(&at, epoch).await
         };
-        let (epoch, end) = self.open_bucket(log_start, false)?.look_up(find).await?;
+        let found = self.open_bucket(log_start, false)?.look_up(find).await;
+        let (epoch, end) = found.map_err(|failure| self.noted(log_start, failure))?;
         Ok(end.or(local.map(|(_, end)| end)).map(|end| (epoch, end)))
     }
 
@@ -297,7 +316,7 @@ impl<'a> PartitionReader<'a> {
             ReadError::Corrupt(_) if self.handle.remote().log.contains(offset) => {
                 self.open_bucket(offset, true)
             }
-            error => Err(error.into()),
+            error => Err(self.noted(offset, error.into())),
         }
     }
 
@@ -308,7 +327,15 @@ impl<'a> PartitionReader<'a> {
     ) -> Result<BucketSource, ReadFailure> {
         let at = self.visible_remote();
         let bucket = self.resources.bucket().filter(|_| at.log.contains(offset));
-        Ok(BucketSource { bucket: bucket.ok_or(ReadFailure::NoBucket)?, at, is_disk_corrupt })
+        let bucket = bucket.ok_or_else(|| self.noted(offset, ReadFailure::NoBucket))?;
+        Ok(BucketSource { bucket, at, is_disk_corrupt })
+    }
+
+    fn noted(self, offset: Offset, failure: ReadFailure) -> ReadFailure {
+        if failure.fault().is_some() {
+            self.handle.note_failed_read(offset);
+        }
+        failure
     }
 
     fn report(self, error: &ReadError) {

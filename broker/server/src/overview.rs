@@ -10,9 +10,12 @@ use serde_json::{Value, json};
 pub use varve_controller::balancer::STOP_PERMIT_MS;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerIntent, MetadataImage};
-use varve_protocol::condition::{BrokerFault, Condition};
+use varve_protocol::condition::{BrokerFault, BucketActivity, Condition};
 
 pub use self::health::{Problem, Warning};
+
+/// The unavailable topics of one broker that get their own warning. The health names all partitions.
+const UNAVAILABLE_WARNINGS_MAX: usize = 10;
 
 /// The state of a cluster, as far as it is known.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -126,14 +129,21 @@ impl BrokerOverview {
             .chain(ejection)
     }
 
-    /// A disk fault has no details beyond those of its problem. Hidden topics concern the cluster.
     fn warnings(&self) -> impl Iterator<Item = Warning> {
-        self.conditions
-            .iter()
-            .filter(|condition| {
-                !matches!(condition, Condition::DiskFault { .. } | Condition::HiddenTopics)
-            })
-            .map(|condition| Warning::Broker { id: self.id, condition: condition.clone() })
+        let mut unavailable_count = 0;
+        let is_warning = move |condition: &&Condition| match condition {
+            // These have no details beyond those of their problems.
+            Condition::DiskFault { .. } | Condition::NoReport => false,
+            // These concern the cluster.
+            Condition::HiddenTopics | Condition::PartitionCounts { .. } => false,
+            Condition::UnavailablePartitions { .. } => {
+                unavailable_count += 1;
+                unavailable_count <= UNAVAILABLE_WARNINGS_MAX
+            }
+            _ => true,
+        };
+        let warnings = self.conditions.iter().filter(is_warning);
+        warnings.map(|condition| Warning::Broker { id: self.id, condition: condition.clone() })
     }
 
     /// Whether partitions and the quorum can rely on it.
@@ -258,6 +268,8 @@ pub struct ClusterHealth {
     pub in_maintenance: Vec<i32>,
     /// Partitions without a leader.
     pub leaderless: Vec<String>,
+    /// Partitions whose leader cannot serve them, or some of their records.
+    pub unavailable: Vec<String>,
     /// Partitions with replicas that are not in sync.
     pub under_replicated: Vec<String>,
     /// Partitions that reject records with `acks=all`.
@@ -287,6 +299,7 @@ impl ClusterHealth {
             "nodes_down": self.nodes_down,
             "in_maintenance": self.in_maintenance,
             "leaderless": self.leaderless,
+            "unavailable": self.unavailable,
             "under_replicated": self.under_replicated,
             "under_min_isr": self.under_min_isr,
         })
@@ -429,6 +442,74 @@ impl ClusterOverview {
         self.partitions.iter().filter(move |partition| partition.is(state))
     }
 
+    fn conditions(&self) -> impl Iterator<Item = &Condition> {
+        self.brokers.iter().flat_map(|broker| &broker.conditions)
+    }
+
+    fn unavailable_partitions(&self) -> Vec<String> {
+        let mut names = BTreeSet::new();
+        for condition in self.conditions() {
+            match condition {
+                Condition::UnavailablePartitions { topic, partitions, .. } => {
+                    names.extend(partitions.iter().map(|partition| (topic, *partition)));
+                }
+                Condition::PartitionBucketFailure {
+                    activity: BucketActivity::Load | BucketActivity::LoadProducers,
+                    topic,
+                    partition,
+                    ..
+                } => _ = names.insert((topic, *partition)),
+                _ => {}
+            }
+        }
+        names.into_iter().map(|(topic, partition)| format!("{topic}/{partition}")).collect()
+    }
+
+    /// The partitions whose settings ask for more replicas than they have, or for more racks than
+    /// the cluster has.
+    fn with_unattainable_minimum(&self) -> impl Iterator<Item = &PartitionOverview> {
+        let racks: BTreeSet<_> = self.brokers.iter().map(|broker| &broker.rack).collect();
+        let rack_count = racks.len();
+        self.in_state(PartitionState::UnderMinIsr).filter(move |partition| {
+            let replica_count = partition.replicas.len().saturating_sub(partition.adding.len());
+            partition.leader.is_some()
+                && (partition.min_insync_replicas > replica_count
+                    || partition.min_insync_domains > replica_count.min(rack_count))
+        })
+    }
+
+    /// The partitions that are problems, as a [`Condition::PartitionCounts`].
+    #[must_use]
+    pub fn partition_counts(&self) -> Condition {
+        let count = |state| self.in_state(state).count() as u64;
+        let unattainable = self.with_unattainable_minimum().count() as u64;
+        Condition::PartitionCounts {
+            leaderless: count(PartitionState::Leaderless),
+            under_min_isr: count(PartitionState::UnderMinIsr) - unattainable,
+            under_replicated: count(PartitionState::UnderReplicated),
+        }
+    }
+
+    /// The controller's counts include the partitions that are hidden from the user.
+    fn partition_problems(&self) -> Vec<Problem> {
+        let own = self.partition_counts();
+        let mut counts = [0; 3];
+        for condition in self.conditions().chain([&own]) {
+            if let Condition::PartitionCounts { leaderless, under_min_isr, under_replicated } =
+                *condition
+            {
+                let reported = [leaderless, under_min_isr, under_replicated];
+                counts = std::array::from_fn(|index| reported[index].max(counts[index]));
+            }
+        }
+        let problems: [fn(usize) -> Problem; 3] =
+            [Problem::Leaderless, Problem::UnderMinIsr, Problem::UnderReplicated];
+        let found = problems.into_iter().zip(counts).filter(|(_, count)| *count > 0);
+        found
+            .map(|(problem, count)| problem(usize::try_from(count).unwrap_or(usize::MAX)))
+            .collect()
+    }
+
     /// Checks the health of the cluster.
     #[must_use]
     pub fn health(&self) -> ClusterHealth {
@@ -444,6 +525,7 @@ impl ClusterOverview {
             nodes_down: brokers(|broker| broker.is_fenced),
             in_maintenance: brokers(|broker| !broker.is_fenced && broker.in_maintenance),
             leaderless: names(PartitionState::Leaderless),
+            unavailable: self.unavailable_partitions(),
             under_replicated: names(PartitionState::UnderReplicated),
             under_min_isr: names(PartitionState::UnderMinIsr),
         };
@@ -457,13 +539,15 @@ impl ClusterOverview {
         }
         health.warnings.extend(self.voter_rack_warning());
         health.warnings.extend(self.has_hidden_topics().then_some(Warning::HiddenTopics));
-        let mut add = |problem: fn(usize) -> Problem, count| {
-            health.problems.extend((count > 0).then(|| problem(count)));
-        };
-        add(Problem::BrokersDown, health.nodes_down.len());
-        add(Problem::Leaderless, health.leaderless.len());
-        add(Problem::UnderMinIsr, health.under_min_isr.len());
-        add(Problem::UnderReplicated, health.under_replicated.len());
+        let mut unattainable = self.with_unattainable_minimum();
+        if let Some(partition) = unattainable.next().map(PartitionOverview::name) {
+            let other_count = unattainable.count();
+            health.warnings.push(Warning::UnattainableMinimum { partition, other_count });
+        }
+        if !health.nodes_down.is_empty() {
+            health.problems.insert(Problem::BrokersDown(health.nodes_down.len()));
+        }
+        health.problems.extend(self.partition_problems());
         health
     }
 
@@ -521,7 +605,7 @@ impl ClusterOverview {
 #[cfg(test)]
 mod tests {
     use varve_protocol::codec::Text;
-    use varve_protocol::condition::BucketActivity;
+    use varve_protocol::condition::PartitionFault;
     use varve_protocol::vocabulary::{Offset, PartitionIndex};
 
     use super::*;
@@ -557,8 +641,26 @@ mod tests {
     }
 
     #[test]
-    fn a_minimum_above_the_number_of_replicas_is_not_healthy() {
-        assert_eq!(overview(&[(&[2], &[2], Some(2), 2)]).health().under_min_isr.len(), 1);
+    fn a_minimum_above_the_number_of_replicas_is_only_a_warning() {
+        let health = overview(&[(&[2], &[2], Some(2), 2)]).health();
+        assert!(health.is_healthy());
+        assert_eq!(health.under_min_isr, ["t/0"]);
+        assert!(health.warnings[0].to_string().contains("t/0"));
+    }
+
+    #[test]
+    fn hidden_partitions_count_by_the_report_of_the_controller() {
+        let all = overview(&[(&[1, 2, 3], &[1], Some(1), 2), (&[1, 2], &[1], Some(1), 1)]);
+        let mut visible = ClusterOverview { partitions: all.partitions[1..].into(), ..all.clone() };
+        visible.brokers[0].conditions.push(all.partition_counts());
+        assert_eq!(visible.health().problems, all.health().problems);
+    }
+
+    #[test]
+    fn a_broker_without_a_report_is_not_healthy() {
+        let mut overview = overview(&[]);
+        overview.brokers[1].conditions.push(Condition::NoReport);
+        assert_eq!(overview.health().reasons(), ["broker 2 has not reported its state"]);
     }
 
     #[test]
@@ -600,7 +702,14 @@ mod tests {
             last: Offset(1),
             damaged_count: 1,
         };
-        let others = [damage, Condition::OnlyReplica { topic: topic(), other_count: 0 }];
+        let unavailable = Condition::UnavailablePartitions {
+            fault: PartitionFault::CorruptRecords,
+            topic: topic(),
+            partitions: vec![PartitionIndex(0)],
+            error: Text::new("secret"),
+        };
+        let others =
+            [damage, unavailable, Condition::OnlyReplica { topic: topic(), other_count: 0 }];
         for condition in BucketActivity::ALL.iter().copied().map(failure).chain(others) {
             let [full, restricted] = [true, false].map(|sees| {
                 let mut overview = overview(&[]);

@@ -93,13 +93,14 @@ fn print_health(health: &ClusterHealth, output: &OutputArgs) -> Result<(), CliEr
     let controller = health.controller.map_or("-".to_owned(), |id| id.to_string());
     let mut text = format!(
         "{}\nHEALTHY           {verdict}\nREASONS           {}\nCONTROLLER        {controller}\n\
-         NODES-DOWN        {}\nIN-MAINTENANCE    {}\nLEADERLESS        {}\nUNDER-REPLICATED  {}\n\
-         UNDER-MIN-ISR     {}",
+         NODES-DOWN        {}\nIN-MAINTENANCE    {}\nLEADERLESS        {}\nUNAVAILABLE       {}\n\
+         UNDER-REPLICATED  {}\nUNDER-MIN-ISR     {}",
         style.bold("CLUSTER HEALTH"),
         if health.is_healthy() { "-".to_owned() } else { health.reasons().join("; ") },
         list_of(&health.nodes_down),
         list_of(&health.in_maintenance),
         names(&health.leaderless),
+        names(&health.unavailable),
         names(&health.under_replicated),
         names(&health.under_min_isr),
     );

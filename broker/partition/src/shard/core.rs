@@ -326,6 +326,11 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.damaged_logs().copied().collect()
     }
 
+    /// See [`Log::first_unreadable`].
+    pub(crate) fn first_unreadable(&self, tp: &TopicIdPartition, from: Offset) -> Option<Offset> {
+        self.logs.log(tp)?.first_unreadable(from)
+    }
+
     pub(crate) fn has_too_many_segments(&self) -> bool {
         self.logs.has_too_many_segments()
     }

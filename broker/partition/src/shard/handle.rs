@@ -38,6 +38,7 @@ use super::replica::{
 };
 use super::typed_response::TypedResponse;
 use super::watch::{Waiter, Watch, WatchGuard};
+use crate::failed_reads::{FailedReads, ReadPosition};
 use crate::shard::{HostError, HostFuture, HostResults, HostedLog, PartitionHost};
 
 const NEVER_MS: i64 = i64::MIN;
@@ -67,6 +68,7 @@ struct PartitionShared {
     /// The index of the shard.
     shard: usize,
     metrics: OnceLock<Arc<TopicMetrics>>,
+    failed_reads: Arc<FailedReads>,
 }
 
 impl Wake for PartitionShared {
@@ -82,6 +84,7 @@ pub(super) struct ShardQueue {
     /// Appends by the broker itself have other limits, and take none.
     pub(super) queue_capacity: FairSemaphore,
     pub(super) shard: usize,
+    pub(super) failed_reads: Arc<FailedReads>,
 }
 
 impl PartitionHandle {
@@ -90,7 +93,7 @@ impl PartitionHandle {
         role: RoleView,
         positions: &Positions,
         config: Option<PartitionConfig>,
-        ShardQueue { queue, queue_capacity, shard }: ShardQueue,
+        ShardQueue { queue, queue_capacity, shard, failed_reads }: ShardQueue,
     ) -> Self {
         let shared = PartitionShared {
             partition: reader.partition(),
@@ -107,6 +110,7 @@ impl PartitionHandle {
             queue_capacity,
             shard,
             metrics: OnceLock::new(),
+            failed_reads,
         };
         Self { shared: Arc::new(shared) }
     }
@@ -320,6 +324,15 @@ impl PartitionHandle {
         }
     }
 
+    /// Lets the broker repeat a read until it succeeds. Clients of a follower turn to the leader, so
+    /// only the reads of a leader count.
+    pub(crate) fn note_failed_read(&self, offset: Offset) {
+        if self.is_leader() {
+            let position = ReadPosition { partition: self.partition(), offset };
+            self.shared.failed_reads.add(position, clock::monotonic());
+        }
+    }
+
     /// Reports to the shard that a client's batch was rejected with a retriable error before it was
     /// queued. Call this before later batches of the producer are queued. It never waits: if the
     /// queue is full, later appends report that a rejection is missing.
@@ -475,6 +488,7 @@ struct Inner {
     /// Held for one lookup or change.
     former_leaderships: RwLock<FormerLeaderships>,
     bucket_requests: BucketRequests,
+    failed_reads: Arc<FailedReads>,
 }
 
 impl Partitions {
@@ -494,6 +508,7 @@ impl Partitions {
                 stalled_followers,
                 former_leaderships: RwLock::default(),
                 bucket_requests: BucketRequests::default(),
+                failed_reads: Arc::default(),
             }),
         }
     }
@@ -680,6 +695,11 @@ impl Partitions {
     #[must_use]
     pub fn bucket_requests(&self) -> &BucketRequests {
         &self.inner.bucket_requests
+    }
+
+    #[must_use]
+    pub fn failed_reads(&self) -> &Arc<FailedReads> {
+        &self.inner.failed_reads
     }
 
     /// Passes the response of another replica to a repair.

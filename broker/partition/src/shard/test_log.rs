@@ -52,7 +52,8 @@ pub(crate) fn lead(logs: &LogShard<AnyDisk>) -> Partitions {
         ..RoleView::default()
     };
     let positions = Positions::recovered(Offset(0), Offset(1), Offset(4));
-    let queue = ShardQueue { queue, queue_capacity: FairSemaphore::new(1), shard: 0 };
+    let failed_reads = partitions.failed_reads().clone();
+    let queue = ShardQueue { queue, queue_capacity: FairSemaphore::new(1), shard: 0, failed_reads };
     let reader = logs.log(&TP).unwrap().reader();
     partitions.insert(PartitionHandle::new(reader, role, &positions, None, queue));
     partitions

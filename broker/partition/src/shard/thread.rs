@@ -271,6 +271,12 @@ impl ShardThread {
             self.start(job);
         }
         self.vitals.on_unreadable_logs(&mut self.unreadable_logs, self.core.unreadable_logs());
+        for handle in self.unreadable_logs.iter().filter_map(|log| self.handles.get(log)) {
+            let from = handle.hidden_end().max(handle.log_start());
+            if let Some(offset) = self.core.first_unreadable(&handle.partition(), from) {
+                handle.note_failed_read(offset);
+            }
+        }
         let count = self.core.failed_compaction_count() as u64;
         self.vitals.on_failed_compactions(&mut self.failed_compactions, count);
         if !self.has_warned_of_segments && self.core.has_too_many_segments() {
@@ -413,6 +419,7 @@ impl ShardThread {
             queue: self.own_queue.clone(),
             queue_capacity: self.queue_capacity.clone(),
             shard: self.number,
+            failed_reads: Arc::clone(self.partitions.failed_reads()),
         };
         let config = core.config(&partition);
         let handle = PartitionHandle::new(reader, role, opened.positions(), config, queue);

@@ -16,6 +16,7 @@ use varve_budget::Owner;
 use varve_coordinator::{StateMachine, Token, partition_of};
 use varve_metadata::TopicImage;
 use varve_partition::shard::Partitions;
+use varve_protocol::codec::Text;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition,
@@ -353,6 +354,14 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
                 coordinator
                     .step(|machine, _| machine.phase().require_active().map(|()| read(machine)))
             })
+            .collect()
+    }
+
+    /// The partitions whose coordinators have failed to load their logs, and why.
+    pub(crate) fn failed_loads(&self) -> Vec<(TopicIdPartition, Text)> {
+        let coordinators = self.coordinators().into_iter();
+        coordinators
+            .filter_map(|coordinator| Some((coordinator.partition, coordinator.load_error()?)))
             .collect()
     }
 

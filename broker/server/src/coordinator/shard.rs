@@ -21,6 +21,7 @@ use varve_coordinator::{
 use varve_metadata::MetadataImage;
 use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{PartitionHandle, Partitions, Waiter};
+use varve_protocol::codec::Text;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
     Acks, LeaderEpoch, MonotonicMs, Now, Offset, TopicId, TopicIdPartition,
@@ -85,6 +86,8 @@ struct Inner<M: StateMachine> {
     counted: Usage,
     expiry_checked_at: MonotonicMs,
     is_closing: bool,
+    /// Why the last load has failed, with the epoch of its election.
+    load_error: Option<(LeaderEpoch, Text)>,
 }
 
 impl<M: StateMachine> Inner<M> {
@@ -141,6 +144,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             counted: Usage::default(),
             expiry_checked_at: clock::monotonic(),
             is_closing: false,
+            load_error: None,
         };
         Arc::new(Self {
             partition,
@@ -172,6 +176,13 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
     /// The leader epoch in which this broker coordinates the partition.
     pub(super) fn epoch(&self) -> Option<LeaderEpoch> {
         self.lock().core.epoch()
+    }
+
+    /// Why the coordinator still loads its log, if an attempt has failed.
+    pub(super) fn load_error(&self) -> Option<Text> {
+        let inner = self.lock();
+        let (epoch, error) = inner.load_error.as_ref()?;
+        (inner.core.epoch() == Some(*epoch)).then(|| error.clone())
     }
 
     /// Another broker leads the partition, or it was deleted.
@@ -397,6 +408,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         if !inner.core.is_loading(epoch) {
             return true;
         }
+        inner.load_error = loaded.as_ref().err().map(|error| (epoch, Text::new(error)));
         let log = match loaded {
             Ok(log) => log,
             Err(error) => {

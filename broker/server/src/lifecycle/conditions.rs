@@ -1,10 +1,14 @@
 //! Collects the conditions of this broker. The command line and the other brokers request them with
 //! DescribeConfigs.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use varve_controller::disk_fault;
 use varve_metadata::topic_config::CLEANUP_PAUSED;
+use varve_partition::shard::ReplicaRole;
 use varve_protocol::codec::Text;
-use varve_protocol::condition::{Condition, SetupRisk};
+use varve_protocol::condition::{Condition, PartitionFault, SetupRisk};
+use varve_protocol::vocabulary::TopicIdPartition;
 use varve_runtime::clock;
 use varve_runtime::vitals::SetAsideSize;
 
@@ -17,6 +21,7 @@ impl Broker {
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let fault = disk_fault(&self.health_report());
         let mut conditions = Vec::from_iter(fault.map(|fault| Condition::DiskFault { fault }));
+        conditions.extend(self.unavailable_partitions());
         let disk = self.vitals.disk();
         let SetAsideSize { items, bytes } = disk.set_aside;
         if items > 0 {
@@ -61,6 +66,49 @@ impl Broker {
         conditions.extend(crate::mirroring::conditions(self));
         conditions.extend(self.dead_letters());
         conditions
+    }
+
+    /// One condition for each fault and topic.
+    fn unavailable_partitions(&self) -> Vec<Condition> {
+        let reads = self.partitions.failed_reads().lasting().into_iter();
+        let reads = reads.map(|(name, read)| (name, read.fault, read.error));
+        let loads = self.groups.failed_loads().into_iter().chain(self.transactions.failed_loads());
+        let loads = loads.map(|(name, error)| (name, PartitionFault::FailedCoordinator, error));
+        let logs = self.unready_logs().into_iter();
+        let logs = logs.map(|(name, fault)| (name, fault, Text::default()));
+        let mut by_topic = BTreeMap::new();
+        for (name, fault, error) in reads.chain(loads).chain(logs) {
+            let found = by_topic.entry((fault, name.topic_id)).or_insert((BTreeSet::new(), error));
+            found.0.insert(name.partition);
+        }
+        let image = self.metadata.image();
+        let conditions = by_topic.into_iter().filter_map(|((fault, id), (partitions, error))| {
+            let topic = image.topic_by_id(id)?.name.to_string();
+            let partitions = Vec::from_iter(partitions);
+            Some(Condition::UnavailablePartitions { fault, topic, partitions, error })
+        });
+        conditions.collect()
+    }
+
+    /// The partitions for which the metadata names this broker as the leader, but no log can serve.
+    fn unready_logs(&self) -> Vec<(TopicIdPartition, PartitionFault)> {
+        let own = Some(self.metadata.broker_id());
+        let image = self.metadata.image();
+        let partitions =
+            image.topics().flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
+        let led = partitions.filter(|(_, partition)| partition.leader == own);
+        let unready = led.filter_map(|(name, _)| match self.partitions.get(&name) {
+            None => Some((name, PartitionFault::MissingLog)),
+            Some(handle) if handle.role().name == ReplicaRole::Loading => {
+                Some((name, PartitionFault::Loading))
+            }
+            Some(_) => None,
+        });
+        let mut unready: Vec<_> = unready.collect();
+        // The broker deletes a log after it has published the image without that replica.
+        let later = self.metadata.image();
+        unready.retain(|(name, _)| later.partition(name).is_some_and(|now| now.leader == own));
+        unready
     }
 
     /// Each group has its own condition, because a user may see only some groups.

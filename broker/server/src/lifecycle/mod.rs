@@ -8,6 +8,7 @@
 //! - `space`: watches the free disk space. `signals`: handles SIGTERM and SIGINT. `observer`: the
 //!   data for the HTTP port.
 //! - `set_aside`: watches the data that is set aside. `conditions`: what an operator should see.
+//! - `read_retries`: repeats failed reads until they succeed.
 
 mod activity;
 mod audit_file;
@@ -20,6 +21,7 @@ pub(crate) mod labels;
 mod observer;
 mod page_cache;
 mod process;
+mod read_retries;
 mod scrub;
 mod serving;
 mod set_aside;

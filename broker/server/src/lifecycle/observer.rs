@@ -133,9 +133,12 @@ impl MonitoredBroker for BrokerMonitor {
             if id == broker.metadata.broker_id() {
                 return Some(broker.conditions());
             }
-            broker.forwarder.as_ref().filter(|_| !is_fenced)?.conditions_of(id).await
+            if is_fenced {
+                return Some(Vec::new());
+            }
+            broker.forwarder.as_ref()?.conditions_of(id).await
         });
-        Box::pin(async move { report.await.flatten().unwrap_or_default() })
+        Box::pin(async move { report.await.flatten().unwrap_or_else(|| vec![Condition::NoReport]) })
     }
 
     fn follower_lags(&self, detail: Detail) -> BoxFuture<Vec<FollowerLag>> {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use varve_protocol::condition::{BrokerFault, BucketActivity, Condition};
+use varve_protocol::condition::{BrokerFault, BucketActivity, Condition, PartitionFault};
 
 /// Makes a cluster unhealthy. It names no topic, so all users get the same problems. They are
 /// printed in the order of the variants.
@@ -14,6 +14,14 @@ pub enum Problem {
         broker: i32,
         fault: BrokerFault,
         is_ejected: bool,
+    },
+    /// What the broker would report is unknown.
+    SilentBroker(i32),
+    /// The broker's clients or peers fail in the TLS handshake.
+    ExpiredCertificate(i32),
+    UnavailablePartitions {
+        fault: PartitionFault,
+        broker: i32,
     },
     /// The metadata names a leader for such a partition, but clients cannot use it.
     FailedLoad {
@@ -36,6 +44,12 @@ pub enum Warning {
         condition: Condition,
     },
     HiddenTopics,
+    /// No state of the brokers could meet the minimum of this partition, and of `other_count` more.
+    /// A tenant can choose such settings, so they are no problem of the cluster.
+    UnattainableMinimum {
+        partition: String,
+        other_count: usize,
+    },
     /// The loss of one rack stops the quorum, although the brokers allow better voters.
     VotersInOneRack {
         rack: String,
@@ -50,6 +64,12 @@ impl Problem {
         match *condition {
             Condition::DiskFault { fault } => {
                 Some(Self::SickBroker { broker, fault, is_ejected: false })
+            }
+            Condition::NoReport => Some(Self::SilentBroker(broker)),
+            Condition::CertificateExpired { .. } => Some(Self::ExpiredCertificate(broker)),
+            Condition::UnavailablePartitions { fault, .. }
+            | Condition::HiddenUnavailablePartitions { fault } => {
+                Some(Self::UnavailablePartitions { fault, broker })
             }
             Condition::BucketFailure { activity, .. }
             | Condition::PartitionBucketFailure { activity, .. } => {
@@ -72,12 +92,12 @@ impl Problem {
             | Condition::MirrorSplit { .. }
             | Condition::MirrorOffsetsOld { .. }
             | Condition::DeadLetters { .. }
-            | Condition::CertificateExpired { .. }
             | Condition::CertificateExpires { .. }
             | Condition::CertificateUnreadable { .. }
             | Condition::TokenKeysUnavailable { .. }
             | Condition::AuditLogUnwritable { .. }
             | Condition::HiddenTopics
+            | Condition::PartitionCounts { .. }
             | Condition::LookupFailure { .. }
             | Condition::BudgetNearlyFull { .. }
             | Condition::MemoryOvercommitted { .. }
@@ -95,6 +115,13 @@ impl fmt::Display for Problem {
                 write!(f, "broker {broker} is ejected because of a {fault}")
             }
             Self::SickBroker { broker, fault, .. } => write!(f, "broker {broker} has a {fault}"),
+            Self::SilentBroker(broker) => write!(f, "broker {broker} has not reported its state"),
+            Self::ExpiredCertificate(broker) => {
+                write!(f, "broker {broker} has an expired certificate")
+            }
+            Self::UnavailablePartitions { fault, broker } => {
+                write!(f, "broker {broker} cannot serve a partition, because {fault}")
+            }
             Self::FailedLoad { activity, broker } => write!(f, "broker {broker} cannot {activity}"),
             Self::UnusableBucket => write!(f, "the cluster cannot use its bucket"),
             Self::DamagedBucket => write!(f, "objects in the bucket are missing or corrupt"),
@@ -119,9 +146,17 @@ impl fmt::Display for Warning {
         match self {
             Self::Broker { id, condition } => write!(f, "broker {id} {condition}"),
             Self::HiddenTopics => f.write_str(
-                "some topics were not checked, because you may not describe them or their settings; \
-                 /v1/cluster/health on the HTTP port checks all",
+                "some topics are counted but not named, because you may not describe them or their \
+                 settings",
             ),
+            Self::UnattainableMinimum { partition, other_count } => {
+                f.write_str("min.insync.replicas or min.insync.domains exceeds the replicas or ")?;
+                write!(f, "the racks of {partition}")?;
+                if *other_count > 0 {
+                    write!(f, " and {other_count} more")?;
+                }
+                f.write_str(", so records with acks=all are rejected; change the topic")
+            }
             Self::VotersInOneRack { rack, count, total } => write!(
                 f,
                 "{count} of {total} voters are in rack {rack}, so its loss stops the cluster; see \

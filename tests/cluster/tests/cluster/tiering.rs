@@ -2,6 +2,7 @@
 //! Redpanda, and A is Aiven's plugin. The simulator covers their combinations with faults.
 
 mod backups;
+mod health;
 mod jobs;
 mod local_copies;
 mod objects;

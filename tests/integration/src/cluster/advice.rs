@@ -89,11 +89,13 @@ fn seek_past_lost_records_or_delete_them() {
     cluster.restart_all();
     wait_for_corrupt_message(&cluster, 1);
     wait_for_warning(&cluster, "has unreadable records in 1 partition");
+    wait_for_warning(&cluster, &format!("UNAVAILABLE       [{TOPIC}/0]"));
     check_records(&cluster, CORRUPT + 1..RECORDS);
     let (has_succeeded, text) = try_order(&cluster, &DISCARD[..5]);
     assert!(!has_succeeded && text.contains("loses 13 records"), "{text}");
     assert!(order(&cluster, &DISCARD).contains("now starts at offset 13"));
     assert!(order(&cluster, &DISCARD).contains("has no corrupt records"));
+    wait_for_warning(&cluster, "HEALTHY           yes");
     check_records(&cluster, CORRUPT + 1..RECORDS + 1);
 }
 
@@ -151,6 +153,7 @@ fn a_corrupt_partition_of_offsets_can_be_emptied() {
     cluster.restart_all();
     wait_for_cause(&cluster, &["slow"], "__consumer_offsets/0 has corrupt records");
     wait_for_cause(&cluster, &["group", GROUP], "__consumer_offsets/0 has corrupt records");
+    wait_for_warning(&cluster, "cannot serve __consumer_offsets/0, because the coordinator fails");
     assert!(order(&cluster, &DISCARD_OFFSETS).contains("now starts at offset"));
     assert!(order(&cluster, &consume).starts_with("0\n"));
     cluster.terminate_all();

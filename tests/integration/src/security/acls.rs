@@ -210,7 +210,7 @@ fn commands_give_no_all_clear_while_topics_are_hidden() {
     };
     tenant.allow(Operation::All, Resource::CLUSTER);
     for missing in [Operation::Describe, Operation::DescribeConfigs] {
-        assert!(varve("health").contains("some topics were not checked"));
+        assert!(varve("health").contains("counted but not named"));
         for command in ["safe-to-stop 1", "maintenance status"] {
             let text = varve(command);
             assert!(text.contains("failed to check all partitions"), "{command}: {text}");
@@ -218,7 +218,7 @@ fn commands_give_no_all_clear_while_topics_are_hidden() {
         assert!(varve("brokers").contains("replicas are not counted"));
         tenant.allow(missing, Resource::topic("*"));
     }
-    assert!(!varve("health").contains("not checked"));
+    assert!(!varve("health").contains("not named"));
     assert!(!varve("brokers").contains("not counted"));
     let text = varve("safe-to-stop 1");
     assert!(text.contains("closed/0"), "{text}");

@@ -10,6 +10,7 @@ use varve_coordinator::groups::{
 };
 use varve_coordinator::{StateMachine, TransactionMarker};
 use varve_partition::shard::Partitions;
+use varve_protocol::codec::Text;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::OffsetChanges;
 use varve_protocol::messages::copy_offsets::{CopiedGroup, CopyOffsetsRequest, OwnOffsets};
@@ -89,6 +90,11 @@ impl GroupCoordinator {
     #[must_use]
     pub fn offset_metadata_bytes_max(&self) -> usize {
         self.offset_metadata_bytes_max
+    }
+
+    /// The partitions whose coordinators have failed to load their logs, and why.
+    pub(crate) fn failed_loads(&self) -> Vec<(TopicIdPartition, Text)> {
+        self.runtime.failed_loads()
     }
 
     /// Creates the offsets topic if it does not exist. Returns its number of partitions.

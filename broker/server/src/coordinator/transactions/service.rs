@@ -12,8 +12,9 @@ use varve_coordinator::transactions::{
     TransactionSettings,
 };
 use varve_partition::shard::Partitions;
+use varve_protocol::codec::Text;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{ProducerId, TimestampMs};
+use varve_protocol::vocabulary::{ProducerId, TimestampMs, TopicIdPartition};
 use varve_runtime::clock;
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::metrics::Metrics;
@@ -90,6 +91,11 @@ impl TransactionCoordinator {
             removing: Arc::default(),
             tasks: Arc::new(Mutex::new(tasks)),
         }
+    }
+
+    /// The partitions whose coordinators have failed to load their logs, and why.
+    pub(crate) fn failed_loads(&self) -> Vec<(TopicIdPartition, Text)> {
+        self.runtime.failed_loads()
     }
 
     /// Creates the topic for the state of transactions if it does not exist. Returns its number of

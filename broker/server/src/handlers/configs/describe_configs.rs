@@ -17,6 +17,7 @@ use varve_protocol::messages::describe_configs::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
     DescribeConfigsSynonym,
 };
+use varve_runtime::spawn;
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::config_resource::{ResourceError, is_without_keys, parse_own_resource};
@@ -24,6 +25,7 @@ use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
+use crate::overview::ClusterOverview;
 
 /// Other tasks run after a request has built this many descriptions.
 const DESCRIPTIONS_PER_STEP: usize = 16;
@@ -56,13 +58,24 @@ impl Handler for DescribeConfigsRequest {
         };
         if include_conditions && response.results.iter().any(is_broker) {
             response.conditions = context.gate.visible(broker.conditions());
-            response
-                .conditions
-                .extend(context.gate.hides_topics().then_some(Condition::HiddenTopics));
+            if context.gate.hides_topics() {
+                response.conditions.push(Condition::HiddenTopics);
+                response.conditions.extend(partition_counts(&broker.metadata));
+            }
         }
         context.note_codes(response.results.iter().map(|resource| resource.error_code));
         response
     }
+}
+
+/// For a client that cannot count all partitions. `None` unless this broker is the controller.
+fn partition_counts(metadata: &MetadataHandle) -> Option<Condition> {
+    let controller = metadata.is_controller().then(|| metadata.broker_id().0)?;
+    let image = metadata.image();
+    Some(spawn::long_work(|| {
+        ClusterOverview::of(&image, metadata.fixed(), Some(controller), Vec::new())
+            .partition_counts()
+    }))
 }
 
 /// `reserve` returns whether this many more bytes fit into the response.
