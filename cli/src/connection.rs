@@ -313,6 +313,9 @@ pub(crate) fn connect_failed(error: &ConnectError, target: &Target) -> CliError 
         return CliError::usage(error)
             .help("write tls://host:port, or add -X security.protocol=SASL_PLAINTEXT");
     }
+    if matches!(error, ConnectError::BrokerFaults { .. }) {
+        return CliError::unreachable(error);
+    }
     let brokers = format!(
         "(bootstrap brokers {}, from {})",
         target.config.bootstrap_servers.join(","),

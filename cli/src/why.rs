@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use varve_client::{Client, ConnectHint, TopicPartition};
+use varve_client::{Client, ConnectError, ConnectHint, TopicPartition};
 use varve_inspect::timestamp::readable;
 use varve_inspect::units::span;
 use varve_inspect::{Facts, Finding};
@@ -97,7 +97,7 @@ pub(crate) async fn doctor(
     print(&findings, &facts, Wording { label: "Risk", otherwise: "No risk found." }, output)
 }
 
-/// An expired certificate is a cause, and also prevents the connection.
+/// A failed disk or an expired certificate is a cause, and also prevents the connection.
 async fn connect(
     connection: &ConnectionArgs,
     output: &OutputArgs,
@@ -110,6 +110,13 @@ async fn connect(
         }
         Err(error) => error,
     };
+    if let ConnectError::BrokerFaults { faulty, .. } = &error {
+        let gap = "everything else, because none of the given brokers serves clients".to_owned();
+        let facts = Facts { gaps: vec![gap], ..Facts::default() };
+        let wording = Wording { label: "Cause", otherwise: "" };
+        print(&varve_inspect::why_not_served(faulty), &facts, wording, output)?;
+        return Err(CliError::reported(EXIT_UNHEALTHY));
+    }
     let owner = match error.hint() {
         Some(ConnectHint::BrokerCertificateExpired) => "the broker",
         Some(ConnectHint::ClientCertificateExpired) => "this client",

@@ -166,7 +166,8 @@ pub use consumer::{
 };
 pub use error::{
     AcknowledgeError, AdminError, CommitError, ConnectError, ConnectHint, ConsumeError,
-    ErrorContext, FenceReason, ProduceError, RequestError, TransactionError, TryEnqueueError,
+    ErrorContext, FaultyBroker, FenceReason, ProduceError, RequestError, TransactionError,
+    TryEnqueueError,
 };
 pub use exactly_once::{ExactlyOnce, ExactlyOnceError};
 pub use net::{Dial, Dialing, Stream, Token};

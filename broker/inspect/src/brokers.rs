@@ -7,7 +7,7 @@ use varve_client::acl::{Operation, Resource, USER_PREFIX};
 use varve_client::activity::{Incident, IncidentKind};
 use varve_client::condition::{BrokerFault, Condition, SetupRisk};
 use varve_client::quota::QuotaKey;
-use varve_client::{AuditOutcome, DescribedDenial, Subject};
+use varve_client::{AuditOutcome, DescribedDenial, FaultyBroker, Subject};
 use varve_server::overview::BrokerOverview;
 
 use crate::facts::{Facts, RECENT_MS};
@@ -20,6 +20,18 @@ const THROTTLE_AGE_MS_MAX: i64 = 30_000;
 /// A broker is unstable if it has failed this often within the window, and also recently.
 const FAILURES_MIN: usize = 3;
 const FAILURE_WINDOW_MS: i64 = 600_000;
+
+/// The causes if a client cannot connect, because these brokers serve no clients.
+#[must_use]
+pub fn why_not_served(faulty: &[FaultyBroker]) -> Vec<Finding> {
+    let finding = |broker: &FaultyBroker| {
+        let conditions = vec![Condition::DiskFault { fault: broker.fault }];
+        let overview = BrokerOverview { id: broker.id, conditions, ..BrokerOverview::default() };
+        let refusal = format!("it responds at {}, but serves no clients", broker.address);
+        Some(Facts::default().sickness(&overview)?.evidence(refusal))
+    };
+    faulty.iter().filter_map(finding).collect()
+}
 
 fn failed_disk(broker: i32) -> Finding {
     Finding::new("failed-disk", format!("broker {broker} has a failed disk"))
@@ -141,6 +153,10 @@ impl Facts {
 
     fn absence(&self, broker: &BrokerOverview) -> Option<Finding> {
         let id = broker.id;
+        // It has responded.
+        if broker.disk_fault().is_some() {
+            return None;
+        }
         if let Some(address) = self.unreachable.get(&id) {
             let finding = Finding::new(
                 "unreachable-address",

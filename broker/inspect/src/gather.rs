@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use varve_client::condition::{BrokerFault, Condition};
 use varve_client::{Admin, AdminError, ClusterDescription, ConfigEntry, Reassignment};
 use varve_metadata::BrokerIntent;
 use varve_metadata::topic_config::MAINTENANCE;
@@ -56,11 +57,16 @@ pub async fn describe_brokers(
             _ => BrokerIntent::Serve,
         };
         async move {
-            let asked = tokio::time::timeout(timeout, admin.describe_broker_conditions(id));
-            let described = if is_fenced { None } else { asked.await.ok() }.transpose()?;
+            let report =
+                if is_fenced { Report::Silent } else { report(admin, id, timeout).await? };
             // An ejected broker with a hung disk is alive, but disconnects its clients.
-            let is_fenced = is_fenced || (described.is_none() && ejected_for.is_none());
-            let (entries, conditions) = described.unwrap_or_default();
+            let is_serving = matches!(report, Report::Serving(..));
+            let is_fenced = is_fenced || (!is_serving && ejected_for.is_none());
+            let (entries, conditions) = match report {
+                Report::Serving(entries, conditions) => (entries, conditions),
+                Report::Faulty(fault) => (Vec::new(), vec![Condition::DiskFault { fault }]),
+                Report::Silent => (Vec::new(), Vec::new()),
+            };
             let in_maintenance = value(&entries, MAINTENANCE) == Some("true");
             Ok(BrokerOverview {
                 id,
@@ -75,6 +81,24 @@ pub async fn describe_brokers(
         }
     };
     join_all(cluster.brokers.iter().map(ask)).await.into_iter().collect()
+}
+
+/// What a broker says about itself.
+enum Report {
+    Serving(Vec<ConfigEntry>, Vec<Condition>),
+    Faulty(BrokerFault),
+    Silent,
+}
+
+async fn report(admin: &Admin, id: i32, timeout: Duration) -> Result<Report, AdminError> {
+    let asking = async {
+        if let Some(fault) = admin.describe_broker_fault(id).await {
+            return Ok(Report::Faulty(fault));
+        }
+        let described = admin.describe_broker_conditions(id).await;
+        described.map(|(entries, conditions)| Report::Serving(entries, conditions))
+    };
+    tokio::time::timeout(timeout, asking).await.unwrap_or(Ok(Report::Silent))
 }
 
 fn value<'a>(entries: &'a [ConfigEntry], name: &str) -> Option<&'a str> {

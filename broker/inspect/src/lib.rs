@@ -23,6 +23,7 @@ mod slow;
 pub mod timestamp;
 pub mod units;
 
+pub use brokers::why_not_served;
 pub use doctor::doctor;
 pub use facts::{Facts, ask_each};
 pub use finding::{Finding, some_of};

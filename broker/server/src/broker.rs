@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use varve_config::BrokerConfig;
+use varve_controller::disk_fault;
 use varve_coordinator::transactions::partition_of;
 use varve_metadata::topic_config::CLEANUP_PAUSED;
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE};
@@ -13,6 +14,7 @@ use varve_net::listener::{Admission, DescriptorPlan};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::replica_fetch::ReplicationThrottle;
 use varve_partition::shard::{FollowerLag, PartitionHandle, Partitions, ReplicaRole};
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_protocol::messages::describe_activity::IncidentKind;
@@ -154,6 +156,13 @@ impl Broker {
     /// broker no longer changes.
     pub(crate) fn must_hand_over(&self) -> bool {
         self.has_failed_disk() && self.metadata.load().brokers().count() > 1
+    }
+
+    /// Why this broker disconnects its clients, if it does.
+    pub(crate) fn suspension(&self) -> Option<BrokerFault> {
+        let is_suspended = *self.is_suspended.borrow();
+        // Between its syncs, a very slow disk shows no fault.
+        is_suspended.then(|| disk_fault(&self.health_report()).unwrap_or(BrokerFault::SlowDisk))
     }
 
     /// Whether neither this broker nor the cluster has paused cleanup, and this broker would have learned of a pause.

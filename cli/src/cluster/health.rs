@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use serde_json::json;
-use varve_client::{Admin, QuorumMember};
+use varve_client::{Admin, Client, ConnectError, FaultyBroker, QuorumMember};
 use varve_inspect::gather::{RESPONSE_TIMEOUT, describe_brokers, gather};
 use varve_inspect::units::span;
 use varve_server::overview::{ClusterHealth, ClusterOverview, STOP_PERMIT_MS};
 
 use super::voters::{self, VoterCommand};
-use crate::connection::ConnectionArgs;
+use crate::connection::{ConnectionArgs, connect_failed};
 use crate::exit::{CliError, EXIT_UNHEALTHY};
 use crate::output::{OutputArgs, print_json, print_text};
 use crate::style::Style;
@@ -65,7 +65,7 @@ pub(super) async fn health(
     connection: &ConnectionArgs,
     arguments: &HealthArgs,
 ) -> Result<(), CliError> {
-    let admin = connection.admin().await?;
+    let admin = connect_for_health(connection, arguments).await?;
     let mut printed: Option<ClusterHealth> = None;
     loop {
         let health = gather(&admin).await?.overview.health();
@@ -82,6 +82,50 @@ pub(super) async fn health(
         }
         tokio::time::sleep(WATCH_EVERY).await;
     }
+}
+
+/// Brokers that serve no clients are a result of the check, not its failure.
+async fn connect_for_health(
+    connection: &ConnectionArgs,
+    arguments: &HealthArgs,
+) -> Result<Admin, CliError> {
+    let target = connection.target()?;
+    let mut printed = None;
+    loop {
+        match Client::with_config(target.config.clone()).await {
+            Ok(client) => return Ok(client.admin()),
+            Err(ConnectError::BrokerFaults { faulty, .. }) => {
+                if printed.as_ref() != Some(&faulty) {
+                    print_faults(&faulty, &arguments.output)?;
+                }
+                printed = Some(faulty);
+            }
+            // The operator restarts the brokers.
+            Err(error) if printed.is_some() && error.is_retriable() => {}
+            Err(error) => return Err(connect_failed(&error, &target)),
+        }
+        if !arguments.watch && !arguments.exit_when_healthy {
+            return Err(CliError::reported(EXIT_UNHEALTHY));
+        }
+        tokio::time::sleep(WATCH_EVERY).await;
+    }
+}
+
+/// The controller and the partitions are unknown, so it omits them.
+fn print_faults(faulty: &[FaultyBroker], output: &OutputArgs) -> Result<(), CliError> {
+    const WARNING: &str = "nothing else was checked, because none of the given brokers serves \
+                           clients; repair their disks and restart them, or give other brokers";
+    let reasons: Vec<_> = faulty.iter().map(ToString::to_string).collect();
+    if output.is_json() {
+        return print_json(&json!({"healthy": false, "reasons": reasons, "warnings": [WARNING]}));
+    }
+    let style = Style::of_stdout();
+    print_text(&format!(
+        "{}\nHEALTHY           {}\nREASONS           {}\nWARNING           {WARNING}",
+        style.bold("CLUSTER HEALTH"),
+        style.error("no"),
+        reasons.join("; "),
+    ))
 }
 
 fn print_health(health: &ClusterHealth, output: &OutputArgs) -> Result<(), CliError> {

@@ -2,8 +2,8 @@
 
 use super::call::{ResponseOutcome, check};
 use super::{Admin, PerSubject};
-use crate::error::{AdminError, ErrorContext};
-use crate::net::Target;
+use crate::error::{AdminError, ConnectError, ErrorContext};
+use crate::net::{Lane, Target};
 use varve_protocol::condition::BrokerFault;
 use varve_protocol::messages::update_features::FeatureUpdate;
 use varve_protocol::messages::{DescribeLogDirsRequest, MetadataRequest, UpdateFeaturesRequest};
@@ -85,6 +85,14 @@ pub struct LogDirPartition {
 }
 
 impl Admin {
+    /// Why a varve broker serves no clients. `None` if it serves them, or does not respond.
+    pub async fn describe_broker_fault(&self, broker: i32) -> Option<BrokerFault> {
+        match self.client.cluster().connection(broker, Lane::Shared).await {
+            Err(ConnectError::BrokerFaults { faulty, .. }) => Some(faulty.first()?.fault),
+            _ => None,
+        }
+    }
+
     /// The cluster's id, controller and brokers.
     ///
     /// # Errors

@@ -4,6 +4,7 @@ use super::ConnectHint;
 use crate::config::ConfigError;
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::error_code::ErrorCode;
 
 /// A client, producer or consumer could not be made ready, or a broker could not be reached.
@@ -57,6 +58,18 @@ pub enum ConnectError {
         tried: Vec<(String, String)>,
         /// See [`ConnectError::hint`].
         hint: Option<ConnectHint>,
+    },
+    /// The varve brokers that have responded serve no clients, because of their disks.
+    #[error("no broker that responds can serve clients: {}; repair the disks and restart these \
+             brokers, or use another broker",
+            faulty.iter().map(ToString::to_string)
+                .chain(others.iter().map(|(address, error)| format!("{address}: {error}")))
+                .collect::<Vec<_>>().join("; "))]
+    BrokerFaults {
+        /// At least one.
+        faulty: Vec<FaultyBroker>,
+        /// Each other address that was tried, with what happened.
+        others: Vec<(String, String)>,
     },
     /// The peer is not a Kafka broker, or the version handshake failed.
     #[error(
@@ -145,6 +158,24 @@ pub enum ConnectError {
     Closed,
 }
 
+/// A broker that runs, but serves no clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FaultyBroker {
+    /// The broker's `node.id`.
+    pub id: i32,
+    /// As `host:port`.
+    pub address: String,
+    /// What is wrong with its disk.
+    pub fault: BrokerFault,
+}
+
+impl std::fmt::Display for FaultyBroker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "broker {} at {} has a {}", self.id, self.address, self.fault)
+    }
+}
+
 impl ConnectError {
     pub(crate) fn unreachable(address: impl ToString, reason: String) -> Self {
         Self::Unreachable { address: address.to_string(), reason, hint: None }
@@ -177,6 +208,7 @@ impl ConnectError {
         match self {
             ConnectError::Unreachable { .. }
             | ConnectError::NoBroker { .. }
+            | ConnectError::BrokerFaults { .. }
             | ConnectError::UnknownBroker { .. } => true,
             ConnectError::Setup { source, .. } => source.is_retriable(),
             ConnectError::Rejected { code, .. } => code.is_retriable(),

@@ -14,7 +14,7 @@ mod transaction;
 pub use acknowledge::AcknowledgeError;
 pub use admin::AdminError;
 pub use commit::CommitError;
-pub use connect::{ConnectError, RequestError};
+pub use connect::{ConnectError, FaultyBroker, RequestError};
 pub use consume::{ConsumeError, FenceReason};
 pub use context::ErrorContext;
 pub use hint::ConnectHint;

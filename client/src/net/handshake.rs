@@ -6,10 +6,11 @@ use super::connector::{Connector, Endpoint};
 use super::socket_addresses::combine_errors;
 use super::versions::{BrokerVersions, FIRST_VERSION};
 use crate::config::ClientConfig;
-use crate::error::{ConnectError, ConnectHint, RequestError};
+use crate::error::{ConnectError, ConnectHint, FaultyBroker, RequestError};
 use bytes::{Buf, Bytes};
 use std::sync::Arc;
 use varve_dns::{ATTEMPT_DELAY, race};
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use varve_protocol::wire::{ApiKey, Message, Reader};
@@ -81,6 +82,11 @@ async fn negotiate(connection: &Connection) -> Result<BrokerVersions, ConnectErr
                     format!("ApiVersions v{version} is not supported"),
                 ));
             }
+            Answer::Fault(id, fault) => {
+                let address = connection.address().to_string();
+                let faulty = vec![FaultyBroker { id, address, fault }];
+                return Err(ConnectError::BrokerFaults { faulty, others: Vec::new() });
+            }
             Answer::Refused(code) => return Err(refused(Some(code), format!("{code:?}"))),
         }
     }
@@ -90,6 +96,7 @@ async fn ask(connection: &Connection, version: i16) -> Result<Bytes, ConnectErro
     let request = ApiVersionsRequest {
         client_software_name: "varve-client".to_owned(),
         client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
+        accepts_fault: true,
         ..Default::default()
     };
     let address = || connection.address().to_string();
@@ -121,6 +128,8 @@ enum Answer {
     Versions(BrokerVersions),
     /// Try again with this version.
     Lower(i16),
+    /// The broker with this ID serves no clients.
+    Fault(i32, BrokerFault),
     Refused(ErrorCode),
 }
 
@@ -142,6 +151,11 @@ fn read(bytes: Bytes, version: i16) -> Result<Answer, String> {
             let own =
                 response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions.code());
             Answer::Lower(own.map_or(0, |own| own.max_version.min(version - 1).max(0)))
+        }
+        ErrorCode::KafkaStorageError if response.fault >= 0 => {
+            // The client must retry also after a fault that only a newer release knows.
+            let fault = BrokerFault::from_code(response.fault).unwrap_or(BrokerFault::FailedDisk);
+            Answer::Fault(response.broker_id, fault)
         }
         code => Answer::Refused(code),
     })

@@ -10,6 +10,10 @@ message! {
         /// With `node_id`, the broker that the client expects at this address (KIP-1242).
         cluster_id: Option<String> = None, 5..;
         node_id: i32 = -1, 5..;
+    } tagged {
+        // varve's own: whether a broker that serves no clients responds with its `fault`, instead of
+        // just closing the connection.
+        10000 => accepts_fault: bool = false, 3..;
     }
 }
 
@@ -24,6 +28,9 @@ message! {
         1 => finalized_features_epoch: i64 = -1, 3..;
         2 => finalized_features: Vec<FinalizedFeatureKey> = Vec::new(), 3..;
         3 => zk_migration_ready: bool = false, 3..;
+        // varve's own, with KAFKA_STORAGE_ERROR: the code of a `BrokerFault`, and the broker that has it.
+        10000 => fault: i8 = -1, 3..;
+        10001 => broker_id: i32 = -1, 3..;
     }
 
     /// Part of [`ApiVersionsResponse`].

@@ -69,6 +69,7 @@ fn a_client_that_expects_another_broker_must_bootstrap_again() {
             client_software_version: "1".to_owned(),
             cluster_id: cluster_id.map(str::to_owned),
             node_id,
+            ..Default::default()
         };
         assert_eq!(
             connection.call(5, &request).unwrap().error_code,

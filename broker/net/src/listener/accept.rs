@@ -74,7 +74,8 @@ impl Listener {
         Listener { tcp, tls: None, quic: None, is_between_brokers: false, suspended }
     }
 
-    /// While `suspended` is true, all connections are closed without their pending responses.
+    /// When `suspended` becomes true, all connections are closed without their pending responses.
+    /// The service gets later connections, so that it can tell their clients the reason.
     #[must_use]
     pub fn with_suspension(mut self, suspended: watch::Receiver<bool>) -> Listener {
         self.suspended = suspended;
@@ -178,7 +179,6 @@ pub async fn serve<S: Service>(
                 }
             }
             accepted = poll_fn(|context| tcp.poll_accept(context)) => match accepted {
-                Ok(_) if *suspended.borrow() => {}
                 Ok((socket, remote)) => {
                     let Ok(local) = prepare(&socket, is_between_brokers) else { continue };
                     let local = local.unwrap_or(bound);
@@ -197,10 +197,6 @@ pub async fn serve<S: Service>(
                 let (Some(incoming), Some(quic)) = (incoming, &quic) else {
                     return Err(ListenerStopped(io::Error::other("the QUIC port's socket failed")));
                 };
-                if *suspended.borrow() {
-                    incoming.reject();
-                    continue;
-                }
                 let local = quic.local_addr().map_err(ListenerStopped)?;
                 let remote = incoming.remote();
                 let order = shared.admission.next_order();

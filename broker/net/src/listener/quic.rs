@@ -179,10 +179,6 @@ impl IncomingConnection {
         self.incoming.remote_address()
     }
 
-    pub(super) fn reject(self) {
-        self.incoming.refuse();
-    }
-
     /// Completes the handshake, then serves the client's streams until the connection closes. Each
     /// stream logs in for itself. The connection has logged in with its first stream.
     pub(super) async fn serve<S: Service>(

@@ -57,10 +57,12 @@ pub enum RejectReason {
     Authentication,
     /// The address or the user is far above a quota.
     Quota,
+    /// The broker serves no clients, because its disk hangs or has failed.
+    DiskFault,
 }
 
 impl RejectReason {
-    const ALL: [(Self, &'static str); 9] = [
+    const ALL: [(Self, &'static str); 10] = [
         (Self::ConnectionsMax, "connections_max"),
         (Self::FrameSize, "frame_size"),
         (Self::Malformed, "malformed"),
@@ -70,6 +72,7 @@ impl RejectReason {
         (Self::Idle, "idle"),
         (Self::Authentication, "authentication"),
         (Self::Quota, "quota"),
+        (Self::DiskFault, "disk_fault"),
     ];
 }
 

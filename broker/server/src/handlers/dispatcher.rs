@@ -15,6 +15,7 @@ use varve_config::KafkaListenerConfig;
 use varve_net::listener::{
     FrameStart, Handled, Peer, PeerCertificate, Response, ResponseFuture, Service, SessionEnd,
 };
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
     self, ApiVersionsRequest, ForwardRequest, ForwardResponse, ProduceRequest, ProduceResponse,
@@ -100,7 +101,9 @@ impl Service for ClientService {
             connection.note_handshake();
         }
         let connection = Some(Arc::new(connection));
-        Session { connection, ..Session::new(Login::new(&self.listener, anonymous, certificate)) }
+        let suspension = self.dispatcher.broker.suspension();
+        let login = Login::new(&self.listener, anonymous, certificate);
+        Session { connection, suspension, ..Session::new(login) }
     }
 
     fn owner(&self, _: &Peer, session: &Session) -> Option<Owner> {
@@ -120,6 +123,10 @@ impl Service for ClientService {
     }
 
     fn check(&self, session: &mut Session, has_responded: bool) -> Result<(), SessionEnd> {
+        if has_responded && let Some(fault) = session.suspension {
+            let message = format!("the broker has a {fault}");
+            return Err(SessionEnd { reason: RejectReason::DiskFault, message });
+        }
         let checked = session.login.lock().check(has_responded);
         checked.map_err(|message| SessionEnd { reason: RejectReason::Authentication, message })
     }
@@ -221,6 +228,10 @@ impl Dispatcher {
         }
         let (route, mut incoming) = self.read_header(Arc::clone(login.caller()), frame.clone())?;
         let api = incoming.api;
+        if let Some(fault) = session.suspension {
+            drop(login);
+            return self.refuse(fault, incoming);
+        }
         quota_client_id(&incoming.context.client_id).clone_into(&mut session.client_id);
         if matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
             && !login.mechanisms().is_empty()
@@ -577,12 +588,35 @@ impl Dispatcher {
             return self.respond_now(incoming, 0, &api_versions::unsupported_version());
         }
         let request: ApiVersionsRequest = incoming.decode()?;
+        // The client would only learn that Metadata closes the connection.
+        if request.accepts_fault && self.broker.must_hand_over() {
+            return self.report_fault(BrokerFault::FailedDisk, incoming);
+        }
         let response = api_versions::handle(&self.broker.metadata, &incoming.context, &request);
         if let Some((name, version)) = api_versions::software(&incoming.context, &request) {
             let software = &self.broker.metrics.connections.software;
             session.software = Some(software.connected(name, version));
             session.connection.iter().for_each(|connection| connection.note_software(name));
         }
+        self.respond_now(incoming, version, &response)
+    }
+
+    /// Handles the first request of a connection while the broker is suspended. A client must not get
+    /// a working connection, or it would not turn to another broker.
+    fn refuse(&self, fault: BrokerFault, mut incoming: IncomingRequest) -> Served {
+        if incoming.api == ApiKey::ApiVersions
+            && is_supported(ApiKey::ApiVersions, incoming.context.api_version)
+            && incoming.decode::<ApiVersionsRequest>()?.accepts_fault
+        {
+            return self.report_fault(fault, incoming);
+        }
+        Err(format!("the broker has a {fault}"))
+    }
+
+    fn report_fault(&self, fault: BrokerFault, incoming: IncomingRequest) -> Served {
+        let response = api_versions::with_fault(self.broker.metadata.broker_id(), fault);
+        incoming.context.note_codes([response.error_code]);
+        let version = incoming.context.api_version;
         self.respond_now(incoming, version, &response)
     }
 

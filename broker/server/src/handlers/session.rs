@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use varve_net::listener::{FrameStart, Handled, Response};
 use varve_protocol::codec::Secret;
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
@@ -36,6 +37,8 @@ pub(crate) struct Session {
     pub(super) connection: Option<Arc<ClientConnection>>,
     /// `None` until the client has sent relayable batches.
     pub(super) routes: Option<Routes>,
+    /// Why the broker served no clients when this connection opened. Its first request then ends it.
+    pub(super) suspension: Option<BrokerFault>,
 }
 
 impl Session {
@@ -51,6 +54,7 @@ impl Session {
             quota_wait: QuotaWait::default(),
             connection: None,
             routes: None,
+            suspension: None,
         }
     }
 

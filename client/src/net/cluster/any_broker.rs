@@ -147,6 +147,7 @@ fn combine_errors(
     let hint = errors.iter().filter_map(RequestError::hint).min();
     let is_only = errors.len() == 1;
     let mut tried = Vec::with_capacity(errors.len());
+    let mut faulty = Vec::new();
     for ((_, address), error) in candidates.iter().zip(errors) {
         let error = match error {
             RequestError::Connect(error) if !bootstrap.contains(address) => {
@@ -157,11 +158,18 @@ fn combine_errors(
         let reason = match error {
             error @ RequestError::Connect(ConnectError::Token { .. }) => return error,
             error if error.is_refused() => return error,
+            RequestError::Connect(ConnectError::BrokerFaults { faulty: found, .. }) => {
+                faulty.extend(found);
+                continue;
+            }
             RequestError::Connect(ConnectError::Unreachable { reason, .. }) => reason,
             RequestError::Connect(error) if !is_only => error.to_string(),
             error => return error,
         };
         tried.push((address.to_string(), reason));
+    }
+    if !faulty.is_empty() {
+        return RequestError::Connect(ConnectError::BrokerFaults { faulty, others: tried });
     }
     RequestError::Connect(ConnectError::NoBroker { tried, hint })
 }

@@ -7,10 +7,10 @@ use tokio::time::sleep;
 use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction};
 use varve_client::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_client::{
-    Client, CommitPolicy, CommittedOffset, ConfigChange, ConfigResource, Consumer, NewTopic,
-    Producer, ProducerRecord, TopicPartition,
+    Client, CommitPolicy, CommittedOffset, ConfigChange, ConfigResource, ConnectError, Consumer,
+    NewTopic, Producer, ProducerRecord, TopicPartition,
 };
-use varve_inspect::{Facts, Finding, doctor, why_group, why_partition, why_slow};
+use varve_inspect::{Facts, Finding, doctor, why_group, why_not_served, why_partition, why_slow};
 use varve_test::{BrokerId, TestCluster};
 
 use crate::reader;
@@ -255,6 +255,32 @@ fn a_full_disk() {
 #[test]
 fn a_failed_disk() {
     check_broker("failed-disk", |it| it.fail_disk(SICK));
+}
+
+/// Regression: the client advised a login.
+#[test]
+fn brokers_that_serve_no_clients_name_their_disks() {
+    check(async |scene| {
+        scene.cluster.brokers().into_iter().for_each(|broker| scene.cluster.fail_disk(broker));
+        sleep(10 * SECOND).await;
+        let error = scene.cluster.try_client().await.unwrap_err();
+        assert!(error.is_retriable() && error.hint().is_none(), "{error}");
+        let ConnectError::BrokerFaults { faulty, .. } = error else { panic!("{error}") };
+        let kinds = Vec::from_iter(why_not_served(&faulty).iter().map(|finding| finding.kind));
+        assert_eq!(kinds, ["failed-disk"; 3]);
+    });
+}
+
+/// Without a controller, no event names their disks.
+#[test]
+fn a_majority_of_failed_disks() {
+    check(async |scene| {
+        [2, 3].into_iter().for_each(|id| scene.cluster.fail_disk(BrokerId(id)));
+        sleep(10 * SECOND).await;
+        let findings = scene.ask(Question::Slow).await;
+        let failed = findings.iter().filter(|finding| finding.kind == "failed-disk");
+        assert_eq!(failed.count(), 2, "{findings:#?}");
+    });
 }
 
 #[test]

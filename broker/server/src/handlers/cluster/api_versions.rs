@@ -6,6 +6,7 @@
 //! The response also contains features: settings of the whole cluster that clients depend on
 //! (KIP-584). They change only with the cluster version, so it is also their epoch.
 
+use varve_protocol::condition::BrokerFault;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
@@ -100,6 +101,17 @@ pub(crate) fn software<'a>(
     let version = &request.client_software_version;
     let is_valid = is_software_word(name) && is_software_word(version);
     (context.api_version >= SOFTWARE_VERSION_MIN && is_valid).then_some((name, version))
+}
+
+/// For a client that accepts this, from a broker that serves no clients. No login precedes it, but
+/// `/readyz` shows the same without one.
+pub(crate) fn with_fault(broker: BrokerId, fault: BrokerFault) -> ApiVersionsResponse {
+    ApiVersionsResponse {
+        error_code: ErrorCode::KafkaStorageError.code(),
+        fault: fault as i8,
+        broker_id: broker.0,
+        ..ApiVersionsResponse::default()
+    }
 }
 
 pub(crate) fn unsupported_version() -> ApiVersionsResponse {
