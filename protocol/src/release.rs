@@ -19,6 +19,8 @@ impl ClusterVersion {
     pub const MIRRORS: Self = Self(10);
     /// Adds the dead letters that share groups keep, and the names `share.release.backoff.*`.
     pub const DEAD_LETTERS: Self = Self(11);
+    /// Adds the events of changes that happen outside the metadata.
+    pub const ADMIN_EVENTS: Self = Self(11);
     /// The highest version that this build supports.
     pub const NEWEST: Self = Self::DEAD_LETTERS;
     /// Its name among Kafka's features.

@@ -12,6 +12,8 @@ use varve_metadata::record::{
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, TopicImage, stored_size};
 use varve_protocol::history::{Action, AdminOperation, DropReason, OperationId, OperationState};
+use varve_protocol::messages::describe_events::AdminEvent;
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{TimestampMs, TopicId};
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -62,6 +64,15 @@ impl Planning<'_> {
         };
         self.apply(vec![operation.into()]);
         id
+    }
+
+    /// Lists a change that no other record describes. Returns whether the cluster version allows that.
+    pub(crate) fn add_event(&mut self, event: AdminEvent) -> bool {
+        let is_supported = self.image.cluster_version() >= ClusterVersion::ADMIN_EVENTS;
+        if is_supported {
+            self.apply(vec![event.into()]);
+        }
+        is_supported
     }
 
     pub(crate) fn undo_retention_ms(&self, action: &Action) -> i64 {

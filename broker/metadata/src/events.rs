@@ -1,14 +1,14 @@
 //! Describes the records of the metadata log for operators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use varve_protocol::acl::Acl;
 use varve_protocol::codec::{Float64, Text};
 use varve_protocol::history::{
-    Action, Actor, AdminOperation, OffsetChanges, OffsetsCause, OperationId, OperationState,
-    QuotaChange, SettingChange, SettingsTarget,
+    Action, Actor, AdminOperation, DropReason, OffsetChanges, OffsetsCause, OperationId,
+    OperationState, QuotaChange, SettingChange, SettingsTarget,
 };
-use varve_protocol::messages::describe_events::{Subject, Transition};
+use varve_protocol::messages::describe_events::{AdminEvent, Subject, Transition};
 use varve_protocol::mirror::{HaltReason, MirrorState};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 
@@ -44,9 +44,32 @@ pub struct Event {
     pub actor: Actor,
     /// The operation in the history that this event begins.
     pub operation: Option<OperationId>,
+    /// A topic besides the subject that `change` names.
+    pub other_topic: Option<String>,
 }
 
 impl Event {
+    fn new(cause: &CauseRecord, kind: EventKind, subject: Subject, change: impl ToString) -> Self {
+        Self {
+            time: cause.time,
+            kind,
+            subject,
+            transition: Transition::Other,
+            change: Text::new(change),
+            reason: Text::new(&cause.reason),
+            actor: cause.actor.clone(),
+            operation: None,
+            other_topic: None,
+        }
+    }
+
+    #[must_use]
+    pub fn of_admin(cause: &CauseRecord, event: &AdminEvent) -> Self {
+        let kind = EventKind::of(&event.subject);
+        let other_topic = event.other_topic.clone();
+        Self { other_topic, ..Self::new(cause, kind, event.subject.clone(), &event.change) }
+    }
+
     /// The event with which an operation has begun.
     #[must_use]
     pub fn of_operation(operation: &AdminOperation) -> Self {
@@ -64,20 +87,39 @@ impl Event {
             reason: Text::new(CLIENT_REASON),
             actor: operation.actor.clone(),
             operation: Some(operation.id),
+            other_topic: None,
         }
     }
 
-    /// The same event with all settings, ACLs, quotas or offsets of its operation.
+    /// Adds the names of the topics to the event of an operation on several mirrors.
+    #[must_use]
+    pub fn with_topics(self, names: &[&String], names_max: usize) -> Self {
+        if self.subject != Subject::Cluster || names.is_empty() {
+            return self;
+        }
+        let names = items(names, names_max, ToString::to_string);
+        Self { change: Text::new(format_args!("{}: {names}", self.change)), ..self }
+    }
+
+    /// The same event with all settings, ACLs, quotas, offsets or mirrors of its operation.
     #[must_use]
     pub fn in_full(&self, image: &MetadataImage) -> Self {
         let operation = self.operation.and_then(|id| image.history().get(id));
-        let change = operation.map(|operation| describe_action(&operation.action, usize::MAX).2);
-        Self { change: change.map_or_else(|| self.change.clone(), Text::new), ..self.clone() }
+        match operation.map(|operation| &operation.action) {
+            None => self.clone(),
+            Some(Action::ChangeMirrors { topics, .. }) => {
+                self.clone().with_topics(&Vec::from_iter(topics), usize::MAX)
+            }
+            Some(action) => {
+                Self { change: Text::new(describe_action(action, usize::MAX).2), ..self.clone() }
+            }
+        }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EventKind {
+    Backup,
     Broker,
     Config,
     Election,
@@ -86,12 +128,26 @@ pub enum EventKind {
     Move,
     Security,
     Topic,
+    Transaction,
 }
 
 impl EventKind {
+    /// Of an [`AdminEvent`]. Those of the whole cluster concern its bucket.
+    fn of(subject: &Subject) -> Self {
+        match subject {
+            Subject::Topic { .. } | Subject::Partition { .. } | Subject::Mirrors => Self::Topic,
+            Subject::Group { .. } => Self::Group,
+            Subject::TransactionalId { .. } => Self::Transaction,
+            Subject::Acls | Subject::User { .. } => Self::Security,
+            Subject::Broker { .. } => Self::Broker,
+            Subject::Cluster | Subject::More { .. } | Subject::Other => Self::Backup,
+        }
+    }
+
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
+            Self::Backup => "backup",
             Self::Broker => "broker",
             Self::Config => "config",
             Self::Election => "election",
@@ -100,6 +156,7 @@ impl EventKind {
             Self::Move => "move",
             Self::Security => "security",
             Self::Topic => "topic",
+            Self::Transaction => "transaction",
         }
     }
 }
@@ -115,7 +172,12 @@ pub struct EntryEvents {
     /// The old and the new start of each trimmed partition, by topic.
     starts: BTreeMap<String, Vec<String>>,
     counts: BTreeMap<EventKind, usize>,
-    listed: Vec<(EventKind, Subject, Transition, Text)>,
+    listed: Vec<Event>,
+    /// What a client has changed beyond [`LISTED_MAX`]. Partitions are by topic.
+    unlisted: Vec<Event>,
+    unlisted_partitions: BTreeMap<(EventKind, String), Vec<i32>>,
+    /// The names of the topics whose purge has an event.
+    purged: BTreeSet<String>,
     /// The topic of the last topic record. Its partitions are no events of their own.
     created: Option<varve_protocol::vocabulary::TopicId>,
 }
@@ -138,21 +200,22 @@ impl EntryEvents {
         }
     }
 
-    /// The offsets that a client has trimmed, for the audit log. Each leader reports its own partitions.
+    /// What a client has changed beyond the events of [`Self::finish`], for the audit log: the
+    /// trimmed offsets, and the subjects that are not listed.
     #[must_use]
-    pub fn trimmed_offsets(&self) -> Vec<Event> {
-        let Some(CauseRecord { time, reason, actor }) = &self.cause else { return Vec::new() };
-        let event = |(name, starts): (&String, &Vec<String>)| Event {
-            time: *time,
-            kind: EventKind::Topic,
-            subject: Subject::Topic { name: name.clone() },
-            transition: Transition::Trimmed,
-            change: Text::new(starts.join("; ")),
-            reason: Text::new(reason.clone()),
-            actor: actor.clone(),
-            operation: None,
+    pub fn audit_details(&self) -> Vec<Event> {
+        let Some(cause) = &self.cause else { return Vec::new() };
+        let of_topic = |kind, name: &String, change: String| {
+            Event::new(cause, kind, Subject::Topic { name: name.clone() }, change)
         };
-        self.starts.iter().map(event).collect()
+        let starts = self.starts.iter();
+        let starts =
+            starts.map(|(name, starts)| of_topic(EventKind::Topic, name, starts.join("; ")));
+        let partitions = self.unlisted_partitions.iter().map(|((kind, name), indexes)| {
+            let indexes: Vec<_> = indexes.iter().map(i32::to_string).collect();
+            of_topic(*kind, name, format!("also changed partitions {}", indexes.join(",")))
+        });
+        starts.chain(self.unlisted.iter().cloned()).chain(partitions).collect()
     }
 
     /// `None` unless a client moves the start of a partition with this record, and not routinely.
@@ -178,31 +241,20 @@ impl EntryEvents {
 
     /// The events in the order of the records, then the counts of those that are not listed.
     pub fn finish(self) -> impl Iterator<Item = Event> {
-        let CauseRecord { time, reason, actor } = self.cause.unwrap_or_default();
-        let reason = Text::new(reason);
+        let cause = self.cause.unwrap_or_default();
+        let reason = Text::new(&cause.reason);
         let operations = self.operations.into_iter();
-        let operations: Vec<_> =
-            operations.map(|event| Event { reason: reason.clone(), ..event }).collect();
+        let operations = operations.map(move |event| Event { reason: reason.clone(), ..event });
         let unlisted = self.counts.into_iter().filter(|(_, count)| *count > LISTED_MAX);
-        let unlisted = unlisted.map(|(kind, count)| {
-            (
-                kind,
-                Subject::More { count: (count - LISTED_MAX) as u64 },
-                Transition::Other,
-                Text::new("not listed"),
-            )
+        let unlisted = unlisted.map(move |(kind, count)| {
+            let subject = Subject::More { count: (count - LISTED_MAX) as u64 };
+            Event::new(&cause, kind, subject, "not listed")
         });
-        let others = self.listed.into_iter().chain(unlisted);
-        operations.into_iter().chain(others.map(move |(kind, subject, transition, change)| Event {
-            time,
-            kind,
-            subject,
-            transition,
-            change,
-            reason: reason.clone(),
-            actor: actor.clone(),
-            operation: None,
-        }))
+        operations.chain(self.listed).chain(unlisted)
+    }
+
+    fn is_by_client(&self) -> bool {
+        self.cause.as_ref().is_some_and(|cause| !cause.actor.principal.is_empty())
     }
 
     /// `None` if the record does not fit the image.
@@ -265,9 +317,38 @@ impl EntryEvents {
                 let old = image.topic_by_id(change.topic_id)?.partition(change.partition)?;
                 let subject =
                     Subject::Partition { topic: name(change.topic_id)?, index: change.partition.0 };
-                self.push(partition_kind(old, change)?, transition, subject, || {
-                    partition_change(old, change)
-                });
+                match partition_kind(old, change) {
+                    Some(kind) => {
+                        self.push(kind, transition, subject, || partition_change(old, change));
+                    }
+                    // The election follows later, and has no user. An operation explains its own.
+                    None if change.is_handover_due == Some(true)
+                        && self.is_by_client()
+                        && !has_operation =>
+                    {
+                        let change = || "handover to the preferred leader requested".to_owned();
+                        self.push(EventKind::Election, transition, subject, change);
+                    }
+                    None => {}
+                }
+            }
+            MetadataRecord::Event(event) => self.push_admin_event(event),
+            MetadataRecord::Erasure(erasure) => {
+                if self.is_by_client() && self.purged.insert(erasure.name.clone()) {
+                    let subject = Subject::Topic { name: erasure.name.clone() };
+                    let change = || "removed records purged".to_owned();
+                    self.push(EventKind::Topic, transition, subject, change);
+                }
+            }
+            MetadataRecord::RestoreTopic(restored) => {
+                let former = image.stored_topic(restored.id)?.name.to_string();
+                if former != restored.name {
+                    self.push_admin_event(&AdminEvent {
+                        subject: Subject::Topic { name: restored.name.clone() },
+                        change: Text::new(format_args!("restored from deleted topic {former}")),
+                        other_topic: Some(former),
+                    });
+                }
             }
             MetadataRecord::MirrorRule(MirrorRuleRecord { rule, is_present }) => {
                 let verb = if *is_present { "added" } else { "removed" };
@@ -294,10 +375,10 @@ impl EntryEvents {
                 });
             }
             MetadataRecord::GroupConfig(config) => {
-                self.push(EventKind::Config, transition, Subject::Cluster, || {
-                    // Events are visible to users who may not describe the group.
-                    format!("{} of a group changed", config.name)
-                })
+                let subject = Subject::Group { name: config.group.clone() };
+                self.push(EventKind::Config, transition, subject, || {
+                    config_change(&config.name, config.value.as_deref())
+                });
             }
             MetadataRecord::ClusterVersion(change) => {
                 self.push(EventKind::Config, transition, Subject::Cluster, || {
@@ -308,9 +389,8 @@ impl EntryEvents {
             | MetadataRecord::User(_)
             | MetadataRecord::RoleMember(_)
             | MetadataRecord::Quota(_) => {
-                self.push(EventKind::Security, transition, Subject::Cluster, || {
-                    security_change(record)
-                });
+                let (subject, change) = security_change(record, image)?;
+                self.push(EventKind::Security, transition, subject, || change);
             }
             MetadataRecord::Partition(_)
             | MetadataRecord::Secret(_)
@@ -323,12 +403,10 @@ impl EntryEvents {
             | MetadataRecord::LostDirectories(_)
             | MetadataRecord::ProducerIdBlock(_)
             | MetadataRecord::HideTopic(_)
-            | MetadataRecord::RestoreTopic(_)
             | MetadataRecord::Trim(_)
             | MetadataRecord::FormerRetention(_)
             | MetadataRecord::Release(_)
             | MetadataRecord::History(_)
-            | MetadataRecord::Erasure(_)
             | MetadataRecord::MirrorSource(_)
             | MetadataRecord::MirrorAcl(_)
             | MetadataRecord::TopicsCreated(_) => {}
@@ -347,6 +425,11 @@ impl EntryEvents {
             OperationState::Dropped { reason } if !old.is_routine && image.keeps_records(old) => {
                 format!("records of operation {id} destroyed: {reason}")
             }
+            OperationState::Dropped { reason: DropReason::Purged }
+                if !old.is_routine && old.is_kept() =>
+            {
+                format!("operation {id} purged")
+            }
             _ => return,
         };
         let (kind, subject, _) = describe_action(&operation.action, 0);
@@ -360,10 +443,34 @@ impl EntryEvents {
         subject: Subject,
         change: impl FnOnce() -> String,
     ) {
+        self.push_event(kind, subject, |cause, subject| Event {
+            transition,
+            ..Event::new(cause, kind, subject, change())
+        });
+    }
+
+    fn push_admin_event(&mut self, event: &AdminEvent) {
+        let kind = EventKind::of(&event.subject);
+        self.push_event(kind, event.subject.clone(), |cause, _| Event::of_admin(cause, event));
+    }
+
+    fn push_event(
+        &mut self,
+        kind: EventKind,
+        subject: Subject,
+        event: impl FnOnce(&CauseRecord, Subject) -> Event,
+    ) {
+        let is_by_client = self.is_by_client();
+        let Some(cause) = &self.cause else { return };
         let count = self.counts.entry(kind).or_default();
         *count += 1;
-        if *count <= LISTED_MAX {
-            self.listed.push((kind, subject, transition, Text::new(change())));
+        match subject {
+            subject if *count <= LISTED_MAX => self.listed.push(event(cause, subject)),
+            _ if !is_by_client => {}
+            Subject::Partition { topic, index } => {
+                self.unlisted_partitions.entry((kind, topic)).or_default().push(index);
+            }
+            subject => self.unlisted.push(event(cause, subject)),
         }
     }
 }
@@ -388,8 +495,7 @@ fn describe_action(action: &Action, items_max: usize) -> (EventKind, Subject, St
             (EventKind::Config, subject, items(changes, items_max, describe))
         }
         Action::ChangeAcls { acls, are_created } => {
-            let verb = if *are_created { "created" } else { "deleted" };
-            let describe = |acl: &Acl| format!("ACL {verb}: {}", acl.to_string().escape_debug());
+            let describe = |acl: &Acl| acl_change(acl, *are_created);
             (EventKind::Security, Subject::Acls, items(acls, items_max, describe))
         }
         Action::ChangeQuotas { changes } => {
@@ -478,19 +584,36 @@ fn mirror_change(old: &MirrorState, new: &MirrorState) -> Option<String> {
         .then(|| format!("mirror missed offsets {} to {}", new.missed_start, new.start.0 - 1))
 }
 
-/// Does not name ACLs, users or roles, because events need another right than these do. The audit
-/// log has the names.
-fn security_change(record: &MetadataRecord) -> String {
-    match record {
-        MetadataRecord::Acl(change) if change.is_present => "ACL created".to_owned(),
-        MetadataRecord::Acl(_) => "ACL deleted".to_owned(),
-        MetadataRecord::User(user) if user.credentials.is_empty() => "user deleted".to_owned(),
-        MetadataRecord::User(_) => "password changed".to_owned(),
-        MetadataRecord::Quota(quota) => {
-            format!("{} of {}: {}", quota.key.name(), quota.entity, quota.value.get())
+/// `None` for other records than those of ACLs, users, roles and quotas.
+fn security_change(record: &MetadataRecord, image: &MetadataImage) -> Option<(Subject, String)> {
+    Some(match record {
+        MetadataRecord::Acl(change) => (Subject::Acls, acl_change(&change.acl, change.is_present)),
+        MetadataRecord::User(user) => {
+            let old = image.security().users.get(&user.name);
+            let change = match old.map(|old| old.credentials.len()) {
+                _ if user.credentials.is_empty() => "deleted",
+                None => "created",
+                Some(count) if user.credentials.len() < count => "password removed for a mechanism",
+                Some(_) => "password set",
+            };
+            (Subject::User { name: user.name.clone() }, change.to_owned())
         }
-        _ => "role changed".to_owned(),
-    }
+        MetadataRecord::RoleMember(member) => {
+            let verb = if member.is_member { "added to" } else { "removed from" };
+            let change = format!("{verb} role {}", member.role.escape_debug());
+            (Subject::User { name: member.user.clone() }, change)
+        }
+        MetadataRecord::Quota(quota) => {
+            let change = format!("{} of {}: {}", quota.key.name(), quota.entity, quota.value.get());
+            (Subject::Cluster, change)
+        }
+        _ => return None,
+    })
+}
+
+fn acl_change(acl: &Acl, is_created: bool) -> String {
+    let verb = if is_created { "created" } else { "deleted" };
+    format!("ACL {verb}: {}", acl.to_string().escape_debug())
 }
 
 /// The record that starts or ends maintenance follows the change of its configuration value.
@@ -553,7 +676,9 @@ mod tests {
     use varve_protocol::vocabulary::{PartitionIndex, TopicId};
 
     use super::*;
-    use crate::record::{CauseRecord, ConfigRecord, PartitionRecord, TopicRecord};
+    use crate::record::{
+        CauseRecord, ConfigRecord, PartitionRecord, RoleMemberRecord, TopicRecord,
+    };
 
     const TOPIC: TopicId = TopicId(1);
 
@@ -606,6 +731,29 @@ mod tests {
         let config = ConfigRecord { target, name: "n".to_owned(), value };
         let expected = format!("config t: n=\\u{{1b}}{}...", "x".repeat(99));
         assert_eq!(apply(&mut image, vec![config.into()]), [expected]);
+    }
+
+    #[test]
+    fn events_name_users_and_roles() {
+        let member =
+            RoleMemberRecord { role: "ops".to_owned(), user: "ann".to_owned(), is_member: true };
+        let deleted = crate::User { name: "bob".to_owned(), id: 1, credentials: Vec::new() };
+        let events = apply(&mut MetadataImage::default(), vec![member.into(), deleted.into()]);
+        assert_eq!(events, ["security user ann: added to role ops", "security user bob: deleted"]);
+    }
+
+    #[test]
+    fn the_audit_log_gets_the_subjects_that_are_not_listed() {
+        let actor = Actor { principal: "User:ann".to_owned(), ..Actor::default() };
+        let mut image = MetadataImage::default();
+        create(&mut image, 102);
+        let mut events = EntryEvents::default();
+        events.on_record(&CauseRecord { actor, ..CauseRecord::default() }.into(), &image);
+        (0..102).for_each(|index| events.on_record(&fail_over(index), &image));
+        let details = events.audit_details().into_iter();
+        let details =
+            Vec::from_iter(details.map(|event| format!("{}: {}", event.subject, event.change)));
+        assert_eq!(details, ["t: also changed partitions 100,101"]);
     }
 
     #[test]

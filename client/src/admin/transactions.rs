@@ -157,10 +157,12 @@ impl Admin {
         const WHAT: &str = "fencing a producer";
         let target = Target::TransactionCoordinator(transactional_id);
         let timeout_ms = self.client.cluster().timeout_ms();
-        let request = |_version| InitProducerIdRequest {
+        let request = |version| InitProducerIdRequest {
             transactional_id: Some(transactional_id.to_owned()),
             // Of the transactions of this producer, which begins none.
             transaction_timeout_ms: timeout_ms,
+            // Earlier versions have no tagged fields.
+            is_fencing: version >= 2,
             ..Default::default()
         };
         self.call(WHAT, target, request, |response, _| {

@@ -1,6 +1,7 @@
 //! AlterHistory (API key 30020, varve's own). A broker asks the controller to store or to drop
 //! operations that concern its logs or its groups.
 
+use super::describe_events::AdminEvent;
 use crate::codec::{message, variants};
 use crate::history::{Actor, DropReason, OffsetChanges, OperationId, RetentionLimits};
 use crate::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -24,6 +25,8 @@ variants! {
         4 => LeaderErased { topic_id: TopicId, partitions: Vec<PartitionTrim> },
         /// The broker has erased its files, for these rounds of purges.
         5 => Erased { rounds: Vec<u64> },
+        /// The broker has made these changes for a client. A repetition lists them again.
+        6 => AddEvents { actor: Actor, events: Vec<AdminEvent> },
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::acl::Resource;
-use crate::codec::{Text, message, variants};
+use crate::codec::{NEVER, Text, message, variants};
 use crate::history::{Actor, OperationId, OperationState, PendingErasure, SettingChange};
 
 variants! {
@@ -17,6 +17,9 @@ variants! {
         4 => More { count: u64 },
         5 => Group { name: String },
         6 => Acls,
+        7 => User { name: String },
+        8 => TransactionalId { name: String },
+        9 => Mirrors,
     }
 
     /// The changes that programs can tell apart.
@@ -39,9 +42,14 @@ impl Subject {
         match self {
             Self::Topic { name } | Self::Partition { topic: name, .. } => Resource::topic(name),
             Self::Group { name } => Resource::group(name),
-            Self::Cluster | Self::Broker { .. } | Self::More { .. } | Self::Acls | Self::Other => {
-                Resource::CLUSTER
-            }
+            Self::TransactionalId { name } => Resource::transactional_id(name),
+            Self::Cluster
+            | Self::Broker { .. }
+            | Self::More { .. }
+            | Self::Acls
+            | Self::User { .. }
+            | Self::Mirrors
+            | Self::Other => Resource::CLUSTER,
         }
     }
 
@@ -51,7 +59,13 @@ impl Subject {
         match self {
             Self::Topic { name } | Self::Partition { topic: name, .. } => name == topic,
             Self::More { .. } | Self::Other => true,
-            Self::Cluster | Self::Broker { .. } | Self::Group { .. } | Self::Acls => false,
+            Self::Cluster
+            | Self::Broker { .. }
+            | Self::Group { .. }
+            | Self::Acls
+            | Self::User { .. }
+            | Self::Mirrors
+            | Self::TransactionalId { .. } => false,
         }
     }
 }
@@ -66,8 +80,30 @@ impl fmt::Display for Subject {
             Self::More { count } => write!(f, "{count} more"),
             Self::Group { name } => write!(f, "group {}", name.escape_debug()),
             Self::Acls => write!(f, "ACLs"),
+            Self::User { name } => write!(f, "user {}", name.escape_debug()),
+            Self::TransactionalId { name } => write!(f, "transactional ID {}", name.escape_debug()),
+            Self::Mirrors => write!(f, "mirrors"),
             Self::Other => write!(f, "other"),
         }
+    }
+}
+
+message! {
+    /// A change by a client that no other record of the metadata describes. The metadata log stores it.
+    #[derive(Eq, PartialOrd, Ord)]
+    pub struct AdminEvent, versions 0..=0, flexible NEVER {
+        subject: Subject = Subject::Other, 0..;
+        /// It names no topic but `other_topic`, and no group.
+        change: Text = Text::default(), 0..;
+        /// Only users who may describe this topic see the event.
+        other_topic: Option<String> = None, 0..;
+    }
+}
+
+impl AdminEvent {
+    /// An event whose `change` names no topic.
+    pub fn new(subject: Subject, change: impl ToString) -> Self {
+        Self { subject, change: Text::new(change), other_topic: None }
     }
 }
 

@@ -9,6 +9,9 @@ message! {
         transaction_timeout_ms: i32 = 0, 0..;
         producer_id: i64 = -1, 3..;
         producer_epoch: i16 = -1, 3..;
+    } tagged {
+        // varve's own: the sender is no producer, and only fences the present one.
+        10000 => is_fencing: bool = false, 2..;
     }
 }
 

@@ -80,6 +80,11 @@ impl Change for AlterHistory {
                 on_broker_erased(planning, broker, &rounds);
                 Ok(())
             }
+            HistoryEdit::AddEvents { actor, events } => {
+                planning.actor = actor;
+                let are_added = events.into_iter().all(|event| planning.add_event(event));
+                are_added.then_some(()).ok_or(ErrorCode::UnsupportedVersion)
+            }
             HistoryEdit::Other => Err(ErrorCode::InvalidRequest),
         })
     }

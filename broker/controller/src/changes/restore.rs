@@ -8,8 +8,10 @@ use varve_metadata::record::{
 };
 use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_URL, StaticConfig};
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE, TopicImage};
+use varve_protocol::codec::Text;
 use varve_protocol::history::OperationId;
 use varve_protocol::messages::commit_remote_logs::{RemoteKind, RemoteLog};
+use varve_protocol::messages::describe_events::{AdminEvent, Subject};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
 use varve_replication::choose_replicas;
@@ -125,6 +127,9 @@ impl Change for Restore {
         let skipped = SKIPPED_PRODUCER_IDS.saturating_mul(self.restore_count().into());
         let next = self.source.next_producer_id().saturating_add(skipped);
         let block = ProducerIdBlockRecord { broker: planning.broker, broker_epoch: None, next };
+        let number = self.bucket.restored_from;
+        let change = format!("restored from backup {number} of {}", self.source.cluster_id());
+        planning.add_event(AdminEvent::new(Subject::Cluster, change));
         let mut bucket = self.bucket;
         let began_at = self.source.bucket().cut.began_at;
         bucket.begun_cut = 1;
@@ -268,6 +273,8 @@ pub fn select_topic(
 /// Creates a topic with the settings of one in a backup. Its objects must be in the bucket, under the new ID.
 #[derive(Debug, Clone)]
 pub struct RestoreTopic {
+    /// The number of the backup.
+    pub backup: u64,
     /// The topic in the backup.
     pub source: TopicImage,
     pub name: String,
@@ -300,6 +307,15 @@ impl Change for RestoreTopic {
         records.extend(pointers.into_iter().map(MetadataRecord::from));
         planning.reason = format!("topic {} is restored from a backup", self.name);
         planning.apply(records);
+        let former = &self.source.name;
+        planning.add_event(AdminEvent {
+            subject: Subject::Topic { name: self.name },
+            change: Text::new(format_args!(
+                "restored from topic {former} in backup {}",
+                self.backup
+            )),
+            other_topic: Some(former.to_string()),
+        });
         Ok(Ok(()))
     }
 }

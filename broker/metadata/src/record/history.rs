@@ -2,6 +2,7 @@
 
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::history::{AdminOperation, OperationId, RetentionLimits, Trim};
+use varve_protocol::messages::describe_events::AdminEvent;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
 
@@ -68,6 +69,15 @@ impl RecordKind for AdminOperation {
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         image.history.insert(self.clone());
+        Ok(())
+    }
+}
+
+impl RecordKind for AdminEvent {
+    const KIND: i16 = 52;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::ADMIN_EVENTS];
+
+    fn apply(&self, _: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         Ok(())
     }
 }

@@ -39,6 +39,7 @@ pub use topics::{RemoveTopicRecord, TopicRecord, TopicsCreatedRecord};
 use bytes::Bytes;
 use varve_protocol::codec::{DecodeError, EncodeError, Message, NEVER, Reader, Writer, message};
 use varve_protocol::history::AdminOperation;
+use varve_protocol::messages::describe_events::AdminEvent;
 use varve_protocol::release::ClusterVersion;
 
 use self::kind::RecordKind;
@@ -167,6 +168,8 @@ records! {
         MirrorState(MirrorStateRecord),
         MirrorRule(MirrorRuleRecord),
         MirrorAcl(MirrorAclRecord),
+        /// Only for the history and the audit log; not in snapshots.
+        Event(AdminEvent),
     }
 }
 

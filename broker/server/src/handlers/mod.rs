@@ -3,6 +3,7 @@
 //! Each request implements [`Handler`]. `dispatcher` decodes a request, authorizes or forwards it,
 //! calls its handler and encodes the response.
 
+mod admin_events;
 pub(crate) mod cluster;
 pub(crate) mod configs;
 mod context;

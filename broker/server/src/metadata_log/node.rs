@@ -405,7 +405,7 @@ impl Node {
         }
         // A controller applies only entries that it has planned itself.
         let is_planned = self.planner.image().is_some();
-        let trimmed = if is_planned { events.trimmed_offsets() } else { Vec::new() };
+        let details = if is_planned { events.audit_details() } else { Vec::new() };
         for event in events.finish() {
             if is_planned {
                 let Event { kind, subject, reason, .. } = &event;
@@ -415,7 +415,7 @@ impl Node {
             }
             self.events.push(event);
         }
-        trimmed.iter().for_each(|event| self.events.audit(event));
+        details.iter().for_each(|event| self.events.audit(event));
     }
 
     /// Adds registered brokers to the quorum as learners, so that they receive the log, and removes

@@ -46,9 +46,9 @@ impl Event {
     }
 
     fn is_change(&self) -> bool {
-        // Any consumer can change the offsets of its own groups, as often as it likes.
-        self.outcome == Outcome::Allowed
-            || (self.outcome == Outcome::Changed && self.api != EventKind::Group.name())
+        // Any client can change its own groups and transactions, as often as it likes.
+        let is_own = [EventKind::Group.name(), EventKind::Transaction.name()].contains(&self.api);
+        self.outcome == Outcome::Allowed || (self.outcome == Outcome::Changed && !is_own)
     }
 
     fn is_denial(&self) -> bool {
@@ -133,7 +133,7 @@ impl Audit {
         state.pending[index].insert(event, Tally { number, time, count: 1 });
     }
 
-    /// Records a change of the metadata with its old and new values, if a client has requested it.
+    /// Records a change with its old and new values, if a client has requested it.
     pub(crate) fn on_committed(&self, event: &varve_metadata::events::Event) {
         let Ok(host) = event.actor.address.parse() else { return };
         let operation = event.operation.map(|id| format!("operation {id}"));

@@ -47,6 +47,7 @@ pub(crate) struct RestoreOptions {
 /// and the next call waits for it.
 pub(crate) async fn restore(
     broker: &Broker,
+    acting: &MetadataHandle,
     tier: Arc<Tier>,
     order: RestoreOptions,
 ) -> Result<(), BackupError> {
@@ -56,7 +57,7 @@ pub(crate) async fn restore(
     };
     while !is_restored() {
         let start = || {
-            let metadata = broker.metadata.clone();
+            let metadata = acting.clone();
             let own = Arc::clone(&tier);
             let limits = broker.remote.limits;
             let running = tier.run(async move { run(&metadata, &own, &limits, order).await });

@@ -74,13 +74,15 @@ pub(crate) async fn check_topic(
 ) -> Result<(), BackupError> {
     let source = find_topic(metadata, source, order)?;
     let id = TopicId(random::id());
-    let check = RestoreTopic { source, name: order.new_name.clone(), id, logs: None };
+    let name = order.new_name.clone();
+    let check = RestoreTopic { backup: order.number, source, name, id, logs: None };
     Ok(metadata.submit(check).await??)
 }
 
 /// A restore continues if the result is dropped. The next call with the same order gets its result.
 pub(crate) async fn restore_topic(
     broker: &Broker,
+    acting: &MetadataHandle,
     from: Arc<Tier>,
     order: TopicOrder,
 ) -> Result<(), BackupError> {
@@ -103,7 +105,7 @@ pub(crate) async fn restore_topic(
             {
                 known.clone()
             }
-            _ => last.insert(start(broker.metadata.clone(), from, to, order)).clone(),
+            _ => last.insert(start(acting.clone(), from, to, order)).clone(),
         }
     };
     attempt.result.await.map_err(|(code, message)| {
@@ -156,7 +158,8 @@ async fn run(
         return Err(ChangeError::Outdated.into());
     }
     let name = order.new_name.clone();
-    metadata.submit(RestoreTopic { source, name, id, logs: Some(logs) }).await??;
+    let change = RestoreTopic { backup: order.number, source, name, id, logs: Some(logs) };
+    metadata.submit(change).await??;
     tracing::info!(
         backup = order.number,
         topic = order.topic,

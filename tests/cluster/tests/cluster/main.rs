@@ -9,6 +9,7 @@ mod documented_limits;
 mod exactly_once;
 mod faults;
 mod group_undo;
+mod history;
 mod lag;
 mod late_requests;
 mod log_dirs;

@@ -10,8 +10,10 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::delete_unused::{
     DeleteUnusedRequest, DeleteUnusedResponse, UnusedResult,
 };
+use varve_protocol::messages::describe_events::AdminEvent;
 
 use crate::broker::Broker;
+use crate::handlers::admin_events::{self, add_events};
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::undo::record_offsets;
 
@@ -86,26 +88,35 @@ async fn delete_all(
     owner: &Owner,
 ) -> Vec<UnusedResult> {
     let mut results = Vec::with_capacity(request.names.len());
+    let mut events = Vec::new();
     for names in request.names.chunks(DELETIONS_MAX) {
         let deletions: Vec<_> =
             names.iter().map(|name| delete(broker, context, request, owner, name)).collect();
-        results.extend(join_all(deletions).await);
+        for (result, event) in join_all(deletions).await {
+            results.push(result);
+            events.extend(event);
+        }
     }
+    add_events(broker, context, &events).await;
     results
 }
 
+/// Also returns an event, unless the history has the deletion as an operation.
 async fn delete(
     broker: &Broker,
     context: &RequestContext,
     request: &DeleteUnusedRequest,
     owner: &Owner,
     name: &str,
-) -> UnusedResult {
+) -> (UnusedResult, Option<AdminEvent>) {
+    let mut has_operation = false;
     let result = if request.is_transactional {
         broker.transactions.delete_idle(name, owner, request.idle_ms).await
     } else {
         let recorded = record_offsets(broker, context, name, |core, now| {
-            core.plan_delete_idle_group(now, name, owner, request.idle_ms)
+            let planned = core.plan_delete_idle_group(now, name, owner, request.idle_ms);
+            has_operation = matches!(planned, Ok(Some(_)));
+            planned
         });
         match recorded.await {
             Ok(()) => broker.groups.delete_idle(name, owner, request.idle_ms).await,
@@ -113,5 +124,10 @@ async fn delete(
         }
     };
     let error_code = result.err().unwrap_or(ErrorCode::None).code();
-    UnusedResult { name: name.to_owned(), error_code, error_message: None }
+    let subject = match request.is_transactional {
+        true => admin_events::transactional_id(name),
+        false => admin_events::group(name),
+    };
+    let event = (error_code == 0 && !has_operation).then(|| AdminEvent::new(subject, "deleted"));
+    (UnusedResult { name: name.to_owned(), error_code, error_message: None }, event)
 }

@@ -21,6 +21,8 @@ use crate::security::Gate;
 const EVENTS_MAX: usize = 10_000;
 /// The settings of one operation in a response. The text of its event says how many it has.
 const SETTINGS_MAX: usize = 10;
+/// The topics that the event of one operation on mirrors names.
+const MIRRORS_MAX: usize = 10;
 /// Longer values are only in the text of the event, which cuts them.
 const VALUE_BYTES_MAX: usize = 100;
 
@@ -71,6 +73,7 @@ fn concerns(image: &MetadataImage, gate: &Gate, event: &Event, name: &str) -> bo
     };
     let operation = event.operation.and_then(|id| image.history().get(id));
     event.subject.concerns(name)
+        || event.other_topic.as_deref() == Some(name)
         || (operation.is_some_and(has_changed) && gate.shows(Describe, Resource::topic(name)))
 }
 
@@ -83,8 +86,12 @@ fn is_history(event: &Event) -> bool {
 pub(super) fn is_shown(gate: &Gate, event: &Event) -> bool {
     let resource = event.subject.resource();
     let sees_cluster = gate.shows(DescribeConfigs, Resource::CLUSTER);
+    let other_topic = event.other_topic.as_deref().map(Resource::topic);
+    if other_topic.is_some_and(|topic| !gate.shows(Describe, topic)) {
+        return false;
+    }
     match event.subject {
-        Subject::Acls => sees_cluster && gate.shows(Describe, resource),
+        Subject::Acls | Subject::User { .. } => sees_cluster && gate.shows(Describe, resource),
         _ if resource == Resource::CLUSTER => sees_cluster,
         _ => {
             gate.shows(Describe, resource)
@@ -95,7 +102,7 @@ pub(super) fn is_shown(gate: &Gate, event: &Event) -> bool {
     }
 }
 
-/// The event of an operation, without the offsets of topics that the user may not describe.
+/// The event of an operation, without the topics that the user may not describe.
 fn shown_event(gate: &Gate, operation: &AdminOperation) -> Event {
     let is_shown = |topic: &TopicOffsetChanges| gate.shows(Describe, Resource::topic(&topic.name));
     match &operation.action {
@@ -105,6 +112,10 @@ fn shown_event(gate: &Gate, operation: &AdminOperation) -> Event {
             shown.unlisted += (changes.partitions().count() - shown.partitions().count()) as u64;
             let action = Action::ChangeOffsets { changes: shown };
             Event::of_operation(&AdminOperation { action, ..operation.clone() })
+        }
+        Action::ChangeMirrors { topics, .. } => {
+            let shown = topics.iter().filter(|name| gate.shows(Describe, Resource::topic(name)));
+            Event::of_operation(operation).with_topics(&Vec::from_iter(shown), MIRRORS_MAX)
         }
         _ => Event::of_operation(operation),
     }

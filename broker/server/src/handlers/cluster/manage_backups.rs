@@ -10,6 +10,7 @@ use varve_metadata::topic_config::{
 };
 use varve_metadata::{BrokerIntent, MetadataImage, PartitionImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::describe_events::{AdminEvent, Subject};
 use varve_protocol::messages::manage_backups::{
     BackupDescription, BackupTopic, CutStatus, PendingPartition, action,
 };
@@ -19,6 +20,7 @@ use varve_runtime::clock;
 use varve_tier::RemotePartition;
 
 use crate::broker::Broker;
+use crate::handlers::admin_events::add_events;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::remote::Tier;
 use crate::security::Caller;
@@ -36,8 +38,7 @@ impl Handler for ManageBackupsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let performing =
-            tokio::time::timeout(RESPONSE_TIMEOUT, perform(broker, &context.gate.caller, self));
+        let performing = tokio::time::timeout(RESPONSE_TIMEOUT, perform(broker, context, self));
         let result = context.remotely(performing).await.unwrap_or(Err(BackupError::TimedOut));
         context
             .note_error_or_none(result.as_ref().err().map_or(ErrorCode::None, BackupError::code));
@@ -51,9 +52,11 @@ impl Handler for ManageBackupsRequest {
 
 async fn perform(
     broker: &Arc<Broker>,
-    caller: &Caller,
+    context: &RequestContext,
     request: ManageBackupsRequest,
 ) -> Result<ManageBackupsResponse, BackupError> {
+    let caller = &*context.gate.caller;
+    let acting = context.metadata(broker);
     if !broker.metadata.is_controller() {
         return Err(ChangeError::NotController.into());
     }
@@ -92,6 +95,8 @@ async fn perform(
         }
         action::RECLAIM => {
             reclaim_bucket(broker, request.number).await?;
+            let change = format!("blocking backups up to {} retired", request.number);
+            add_events(broker, context, &[AdminEvent::new(Subject::Cluster, change)]).await;
             describe_image(broker, &image)
         }
         action::CHECK_TOPIC => {
@@ -108,7 +113,7 @@ async fn perform(
         }
         action::RESTORE_TOPIC if request.number > 0 => {
             check_usable(broker).await?;
-            restore_topic(broker, open()?, order()).await?;
+            restore_topic(broker, &acting, open()?, order()).await?;
             describe_image(broker, &broker.metadata.committed())
         }
         action::PREVIEW => describe_image(broker, &image),
@@ -121,10 +126,19 @@ async fn perform(
         }
         action::WRITE => {
             back_up_now(broker).await?;
-            describe(broker, caller, &*open()?, 0).await?.0
+            let (backup, _) = describe(broker, caller, &*open()?, 0).await?;
+            let change = format!("backup {} written", backup.number);
+            add_events(broker, context, &[AdminEvent::new(Subject::Cluster, change)]).await;
+            backup
         }
         action::ACCEPT_EMPTY => {
+            let newest_before = image.bucket().newest_backup;
             accept_empty_bucket(broker).await?;
+            // With a bucket that has its backups, the action changes nothing.
+            if broker.metadata.committed().bucket().newest_backup != newest_before {
+                let event = AdminEvent::new(Subject::Cluster, "loss of all backups accepted");
+                add_events(broker, context, &[event]).await;
+            }
             describe_image(broker, &broker.metadata.committed())
         }
         action::DESCRIBE => describe(broker, caller, &*open()?, request.number).await?.0,
@@ -139,14 +153,18 @@ async fn perform(
         action::RESTORE if request.number > 0 => {
             let order =
                 RestoreOptions { number: request.number, ignores_damage: request.ignores_damage };
-            restore(broker, open()?, order).await?;
+            restore(broker, &acting, open()?, order).await?;
             describe_image(broker, &broker.metadata.committed())
         }
         action::LIST | action::VERIFY | action::PUT_BACK => {
             let _turn = broker.remote.inspections.acquire(&caller.owner()).await;
             let tier = open()?;
             let inspecting = inspect(Arc::clone(broker), Arc::clone(&tier), request.clone());
-            return tier.run(inspecting).await;
+            let response = tier.run(inspecting).await?;
+            if request.action == action::PUT_BACK {
+                add_events(broker, context, put_back_event(&image, &request).as_slice()).await;
+            }
+            return Ok(response);
         }
         other => {
             return Err(BackupError::Refused(format!(
@@ -161,6 +179,12 @@ async fn perform(
         is_audited,
         ..Default::default()
     })
+}
+
+fn put_back_event(image: &MetadataImage, request: &ManageBackupsRequest) -> Option<AdminEvent> {
+    let topic = image.stored_topic(request.topic_id)?.name.to_string();
+    let subject = Subject::Partition { topic, index: request.partition };
+    Some(AdminEvent::new(subject, "objects of a segment put back from another bucket"))
 }
 
 /// The actions that read many objects of the bucket `tier`.

@@ -12,6 +12,7 @@ use varve_mirror::{Failure, compile_pattern};
 use varve_protocol::acl::{Acl, Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
+use varve_protocol::messages::describe_events::{AdminEvent, Subject};
 use varve_protocol::messages::describe_mirrors::SourceDescription;
 use varve_protocol::messages::manage_mirrors::{FROM_START, MirrorAction, TOPICS_MAX};
 use varve_protocol::messages::{
@@ -22,6 +23,7 @@ use varve_protocol::mirror::Promotion;
 use varve_protocol::release::ClusterVersion;
 
 use crate::broker::Broker;
+use crate::handlers::admin_events::add_events;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::mirroring::{Plan, describe, finding, plan_rules, plan_starts, send_edits, sync_now};
 use crate::security::{AclMode, Denial};
@@ -107,6 +109,13 @@ async fn manage(
     }
     let Plan { edits, mut findings, topics } =
         planned.map_err(|failure| invalid(&format_args!("failed to use the source: {failure}")))?;
+    if request.action == MirrorAction::Sync
+        && !request.validate_only
+        && !findings.iter().any(|finding| finding.is_error)
+    {
+        let event = AdminEvent::new(Subject::Mirrors, "offsets of groups copied from the sources");
+        add_events(broker, context, &[event]).await;
+    }
     if !request.validate_only && !edits.is_empty() {
         let (names, edits): (Vec<_>, _) = edits.into_iter().unzip();
         let before = broker.metadata.image();

@@ -4,15 +4,19 @@ use std::sync::Arc;
 
 use varve_coordinator::groups::LeavingMember;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::describe_events::AdminEvent;
 use varve_protocol::messages::leave_group::{
     LeaveGroupRequest, LeaveGroupResponse, MemberResponse,
 };
 
 use crate::broker::Broker;
+use crate::handlers::admin_events::{self, add_events};
 use crate::handlers::{HandledBy, Handler, RequestContext};
 
 /// The first version with several members per request (KIP-345).
 const BATCH_VERSION_MIN: i16 = 3;
+/// The default of Kafka's admin client.
+const ADMIN_REASON: &str = "member was removed by an admin";
 
 impl Handler for LeaveGroupRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -42,6 +46,10 @@ impl Handler for LeaveGroupRequest {
             Err(error) => context.note_error(*error),
             Ok(results) => context.note_codes(results.iter().map(|error| error.code())),
         }
+        let event = results.as_ref().ok().and_then(|results| removal(group, &leaving, results));
+        if let Some(event) = event {
+            context.remotely(add_events(broker, context, &[event])).await;
+        }
         match results {
             Err(error) => LeaveGroupResponse { error_code: error.code(), ..Default::default() },
             Ok(results) if is_batch => {
@@ -59,4 +67,15 @@ impl Handler for LeaveGroupRequest {
             }
         }
     }
+}
+
+/// `None` unless an administrator has removed members. A member that leaves sends its own ID.
+fn removal(group: &str, leaving: &[LeavingMember], results: &[ErrorCode]) -> Option<AdminEvent> {
+    let removed = leaving.iter().zip(results).filter(|(member, result)| {
+        **result == ErrorCode::None
+            && (member.member_id.is_empty() || member.reason.as_deref() == Some(ADMIN_REASON))
+    });
+    let count = removed.count();
+    (count > 0)
+        .then(|| AdminEvent::new(admin_events::group(group), format!("members removed: {count}")))
 }

@@ -126,7 +126,7 @@ impl Permissions for PurgeRequest {
 }
 
 impl Permissions for DescribeEventsRequest {
-    const NEEDS: &'static str = "DescribeConfigs Cluster. Lists those with Describe Topic or Describe Group, and ACLs with Describe Cluster. The history of topics and groups needs no right on the cluster; its settings then need DescribeConfigs Topic or DescribeConfigs Group";
+    const NEEDS: &'static str = "DescribeConfigs Cluster. Lists those with Describe Topic, Describe Group or Describe TransactionalId, and ACLs and users with Describe Cluster. The history of topics, groups and transactional IDs needs no right on the cluster; its settings then need DescribeConfigs Topic or DescribeConfigs Group";
 
     /// The handler filters the events, before it counts them.
     fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {

@@ -26,6 +26,7 @@ use varve_protocol::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
     DeleteRecordsResponse, DeleteRecordsTopic, DeleteRecordsTopicResult,
 };
+use varve_protocol::messages::describe_events::{AdminEvent, Subject};
 use varve_protocol::messages::{FetchCopiesRequest, FetchCopiesResponse};
 use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex, TopicIdPartition};
 use varve_runtime::spawn;
@@ -34,6 +35,7 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::ReadError;
 
 use crate::broker::Broker;
+use crate::handlers::admin_events::audit_event;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::tiering::commit_start;
 use crate::undo::{partition_trim, send_edit};
@@ -178,7 +180,15 @@ async fn begin_topic(
                     _ if reason.is_none() && !sabotage::is_on(Sabotage::DestroyTrimmedRecords) => {
                         Ok(Begun::Hidden { handle, end })
                     }
-                    _ => begin_deletion(handle, end, timeout).await.map(Begun::Deleting),
+                    _ => {
+                        if committed.is_err() {
+                            let index = handle.partition().partition.0;
+                            let subject = Subject::Partition { topic: topic.name.clone(), index };
+                            let change = format!("trimmed to offset {end} without a controller");
+                            audit_event(broker, context, &AdminEvent::new(subject, change));
+                        }
+                        begin_deletion(handle, end, timeout).await.map(Begun::Deleting)
+                    }
                 }
             }
             Err(code) => Err(code),

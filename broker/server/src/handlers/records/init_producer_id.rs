@@ -8,10 +8,12 @@ use std::sync::Arc;
 use varve_coordinator::transactions::Init;
 use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::describe_events::AdminEvent;
 use varve_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
 use crate::broker::Broker;
+use crate::handlers::admin_events::{self, add_events};
 use crate::handlers::transactions::fencing_error;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 
@@ -72,5 +74,10 @@ async fn init(
     };
     let init = Init { timeout_ms, expected, fresh, owner: context.gate.caller.owner() };
     let result = broker.transactions.init(transactional_id, init, may_use).await;
+    if request.is_fencing && result.is_ok() {
+        let subject = admin_events::transactional_id(transactional_id);
+        let event = AdminEvent::new(subject, "producer fenced, and any open transaction aborted");
+        add_events(broker, context, &[event]).await;
+    }
     result.map_err(|code| broker.redirect_without_lease(transactional_id, code))
 }

@@ -2,11 +2,12 @@
 //! broker leads. Transaction coordinators send it, and administrators who abort a transaction that
 //! no coordinator will end (KIP-664).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use varve_coordinator::TransactionMarker;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::describe_events::{AdminEvent, Subject};
 use varve_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
     WritableTxnMarkerTopicResult,
@@ -16,6 +17,7 @@ use varve_runtime::spawn;
 
 use crate::broker::Broker;
 use crate::coordinator::transactions::marker_writer::{MarkerWriter, PartitionName};
+use crate::handlers::admin_events::add_events;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 
 /// The markers that are written at the same time.
@@ -25,12 +27,32 @@ impl Handler for WriteTxnMarkersRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let committed = self.markers.iter().filter(|marker| marker.transaction_result);
+        let committed = committed.map(|marker| marker.producer_id).collect();
         let response = context.remotely(write(&broker.marker_writer, self)).await;
+        context.remotely(add_events(broker, context, &events_of(&response, &committed))).await;
         let topics = response.markers.iter().flat_map(|marker| &marker.topics);
         let partitions = topics.flat_map(|topic| &topic.partitions);
         context.note_codes(partitions.map(|partition| partition.error_code));
         response
     }
+}
+
+/// Only administrators use this handler. `committed` are the producers whose markers are no aborts.
+fn events_of(response: &WriteTxnMarkersResponse, committed: &BTreeSet<i64>) -> Vec<AdminEvent> {
+    let mut events = Vec::new();
+    for marker in &response.markers {
+        let verb = if committed.contains(&marker.producer_id) { "committed" } else { "aborted" };
+        let change = format!("transaction of producer {} {verb}", marker.producer_id);
+        for topic in &marker.topics {
+            let written = topic.partitions.iter().filter(|partition| partition.error_code == 0);
+            events.extend(written.map(|partition| {
+                let index = partition.partition_index;
+                AdminEvent::new(Subject::Partition { topic: topic.name.clone(), index }, &change)
+            }));
+        }
+    }
+    events
 }
 
 /// Writes the markers of a request.

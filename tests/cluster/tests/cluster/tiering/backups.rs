@@ -151,6 +151,8 @@ fn an_unclean_leader_does_not_load_a_backup_but_replaces_it() {
         };
         assert!(number >= before_loss);
         it.restore_topic(number, "earlier").await.unwrap();
+        let restored = format!("earlier: restored from topic orders in backup {number}");
+        crate::history::assert_listed(&it.admin, &restored).await;
         it.set_topic(&[("undo.retention.ms", "0")]).await.unwrap();
         it.back_up().await;
         assert_eq!(it.backup_conditions().await, []);

@@ -923,3 +923,17 @@ fn a_transaction_keeps_its_outcome_if_its_marker_is_skipped() {
         });
     }
 }
+
+#[test]
+fn the_history_lists_a_backup_and_its_restore() {
+    check(&[], async |old| {
+        old.send(0..5).await;
+        let number = old.back_up().await;
+        crate::history::assert_listed(&old.admin, &format!("cluster: backup {number} written"))
+            .await;
+        let new = old.successor(3).await;
+        new.restore(None, false).await.unwrap();
+        crate::history::assert_listed(&new.admin, "cluster: restored from backup").await;
+        crate::history::assert_listed(&new.admin, "orders: created").await;
+    });
+}

@@ -49,6 +49,7 @@ impl World {
                     transaction_timeout_ms: self.transactions.timeout_ms,
                     producer_id: if continues { producer_id } else { -1 },
                     producer_epoch: if continues { producer_epoch } else { -1 },
+                    ..Default::default()
                 };
                 self.transact(route, number, &request, |it| {
                     result(it.error_code)?;
