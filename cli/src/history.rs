@@ -95,7 +95,7 @@ fn as_json(event: &ClusterEvent) -> serde_json::Value {
         "change": event.change.to_string(),
         "undo": operation.map(undo_state),
         "undo_remaining_ms": kept.map(|operation| operation.remaining_ms),
-        "kept_bytes": kept.map(|operation| operation.kept_bytes),
+        "kept_bytes": kept.filter(|operation| !operation.is_size_unknown).map(|operation| operation.kept_bytes),
     })
 }
 

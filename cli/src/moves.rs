@@ -17,7 +17,7 @@ use crate::table::{Cell, Table};
 
 /// The pause between two measurements.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A broker that does not report its sizes in this time counts as empty.
+/// After this time, the sizes on a broker are unknown.
 const SIZES_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The options of all commands that start moves.
@@ -57,7 +57,7 @@ pub(crate) fn print_plan(plan: &PlacementPlan, output: &OutputArgs) -> Result<()
             one.reason.clone().into(),
         ]);
     }
-    let bytes: i64 = plan.moves.iter().map(|one| one.bytes).sum();
+    let bytes: Option<i64> = plan.moves.iter().map(|one| one.bytes).sum();
     if output.is_json() {
         return print_json(
             &json!({"moves": table.json(), "bytes": bytes, "obstacles": plan.obstacles}),
@@ -74,8 +74,8 @@ pub(crate) fn print_plan(plan: &PlacementPlan, output: &OutputArgs) -> Result<()
 
 /// The running and the planned moves at one time.
 struct Status {
-    /// Each with its bytes to copy, and those that are left.
-    running: Vec<(Reassignment, i64, i64)>,
+    /// Each with its bytes to copy, and those that are left, if they are known.
+    running: Vec<(Reassignment, Option<i64>, Option<i64>)>,
     plan: PlacementPlan,
 }
 
@@ -89,9 +89,12 @@ impl Status {
         });
         let sizes = if running.is_empty() { BTreeMap::new() } else { log_sizes(admin).await? };
         let measure = |one: Reassignment| {
-            let size = |id: &i32| sizes.get(&(one.partition.clone(), *id)).copied().unwrap_or(0);
-            let full = one.replicas.iter().map(size).max().unwrap_or(0);
-            let left = one.adding.iter().map(|id| full - size(id)).sum();
+            let size = |id: &i32| sizes.get(&(one.partition.clone(), *id)).copied();
+            let complete = one.replicas.iter().filter(|id| !one.adding.contains(id));
+            let full = complete.filter_map(size).max();
+            // A new replica that reports no log may need all records.
+            let left =
+                one.adding.iter().map(|id| Some((full? - size(id).unwrap_or(0)).max(0))).sum();
             let all = one.adding.iter().map(|_| full).sum();
             (one, all, left)
         };
@@ -103,7 +106,7 @@ impl Status {
         self.plan.moves.retain(|one| is_wanted(&one.partition, &one.from));
     }
 
-    fn bytes_left(&self) -> i64 {
+    fn bytes_left(&self) -> Option<i64> {
         let running = self.running.iter().map(|(.., left)| *left);
         running.chain(self.plan.moves.iter().map(|one| one.bytes)).sum()
     }
@@ -139,8 +142,12 @@ pub(crate) async fn print_status(admin: &Admin, output: &OutputArgs) -> Result<(
         status = Status::measure(admin).await?;
         let left = status.bytes_left();
         let passed = clock::now() - began;
-        left_ms = (left < before)
-            .then(|| (passed.as_secs_f64() * 1e3 * left as f64 / (before - left) as f64) as i64);
+        if let (Some(before), Some(left)) = (before, left)
+            && left < before
+        {
+            left_ms =
+                Some((passed.as_secs_f64() * 1e3 * left as f64 / (before - left) as f64) as i64);
+        }
     }
     let mut table =
         Table::new(["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING", "BYTES", "BYTES-LEFT"]);
@@ -203,7 +210,9 @@ pub(crate) async fn follow(
             progress.finish();
             return Ok(());
         }
-        progress.set_left(status.bytes_left().unsigned_abs());
+        if let Some(left) = status.bytes_left() {
+            progress.set_left(left.unsigned_abs());
+        }
         for obstacle in status.plan.obstacles.iter().filter(|obstacle| !printed.contains(*obstacle))
         {
             progress.note(obstacle);
@@ -217,6 +226,7 @@ fn moves(count: usize) -> String {
     format!("{count} move{}", if count == 1 { "" } else { "s" })
 }
 
-fn size(bytes: i64) -> BinaryBytes {
-    BinaryBytes(bytes.unsigned_abs())
+fn size(bytes: Option<i64>) -> String {
+    bytes
+        .map_or("an unknown size".to_owned(), |bytes| BinaryBytes(bytes.unsigned_abs()).to_string())
 }

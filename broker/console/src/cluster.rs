@@ -80,12 +80,18 @@ pub(crate) async fn brokers(
     };
     let stored =
         |broker: &_| measure(broker, |all| all.topics.iter().map(|topic| topic.stored_bytes).sum());
-    let free = |broker: &_| measure(broker, |all| all.disk_free_bytes);
+    let free = |broker: &_| {
+        measure(broker, |all| all.disk_total_bytes).filter(|total| *total > 0)?;
+        measure(broker, |all| all.disk_free_bytes)
+    };
+    let measure_rate = |broker: &BrokerOverview, read: fn(&BrokerActivity) -> u64| {
+        activity.get(&broker.id).filter(|all| all.window_ms > 0).map(read)
+    };
     let rate_in = |broker: &_| {
-        measure(broker, |all| all.topics.iter().map(|topic| topic.bytes_in_per_second).sum())
+        measure_rate(broker, |all| all.topics.iter().map(|topic| topic.bytes_in_per_second).sum())
     };
     let rate_out = |broker: &_| {
-        measure(broker, |all| all.topics.iter().map(|topic| topic.bytes_out_per_second).sum())
+        measure_rate(broker, |all| all.topics.iter().map(|topic| topic.bytes_out_per_second).sum())
     };
     let partitions = |has: &dyn Fn(&PartitionOverview) -> bool| {
         overview.partitions.iter().filter(|partition| has(partition)).count() as u64
@@ -164,7 +170,7 @@ pub(crate) async fn moves(
             td.name { (partition_link(&one.partition)) }
             td { (ids(&one.from)) }
             td { (ids(&one.to)) }
-            td.number { (size(one.bytes.unsigned_abs())) }
+            td.number { (or_dash(one.bytes.map(|bytes| size(bytes.unsigned_abs())))) }
             td.muted { (visible(&one.reason, 200)) }
         }
     });

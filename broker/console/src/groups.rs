@@ -33,8 +33,12 @@ fn known(value: i64, format: fn(i64) -> String) -> String {
     or_dash((value >= 0).then(|| format(value)))
 }
 
-fn lower_bound(lag: &GroupLag) -> &'static str {
-    if lag.is_complete() { "" } else { "at least " }
+/// `text` shows the records of the partitions whose lag is known.
+fn bounded(lag: &GroupLag, text: String) -> String {
+    match lag.is_complete() {
+        true => text,
+        false => or_dash((lag.records() > 0).then(|| format!("at least {text}"))),
+    }
 }
 
 fn loss(time_ms: Option<i64>) -> String {
@@ -69,7 +73,7 @@ pub(crate) async fn list(
         td { (badge(&group.state)) }
         td { (group.group_type) }
         td.number { (group.members) }
-        td.number { (lower_bound(group)) (count(group.records())) }
+        td.number { (bounded(group, count(group.records()))) }
         td.number { (or_dash(group.age_ms().map(span))) }
         td.number { (loss(group.time_to_loss_ms())) }
         td {
@@ -127,7 +131,7 @@ pub(crate) async fn show(
             @if visit.may(Operation::Read, Resource::group(&name)) { a.button href=(url("/ui/group/reset", &[("name", &name)])) { "Reset offsets" } }
         }
         dl.card.stats {
-            (stat("Lag", format!("{}{}", lower_bound(&lag), plural(lag.records(), "record"))))
+            (stat("Lag", bounded(&lag, plural(lag.records(), "record"))))
             (stat("Lag in time", or_dash(lag.age_ms().map(span))))
             (stat("Time to loss", loss(lag.time_to_loss_ms())))
             (stat("Members", lag.members))

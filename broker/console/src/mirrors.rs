@@ -131,13 +131,13 @@ fn topics(mirrors: &[MirrorDescription], listing: &Listing) -> Html {
 /// A promoted topic shows how it was promoted.
 fn state_badge(mirror: &MirrorDescription, health: MirrorHealth) -> Html {
     use MirrorHealth::{
-        Copying, Following, Halted, Offline, Paused, Promoted, Promoting, Retrying, Split,
+        Behind, Copying, Following, Halted, Offline, Paused, Promoted, Promoting, Retrying, Split,
         Unverified,
     };
     let tone = match health {
         Following => "good",
         Promoted => "plain",
-        Unverified | Copying | Promoting | Paused => "warn",
+        Unverified | Behind | Copying | Promoting | Paused => "warn",
         Retrying | Offline | Halted | Split => "bad",
     };
     let promotion = mirror.source.promotion.filter(|_| health == Promoted);

@@ -31,6 +31,10 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
     let partitions = &facts.overview.partitions;
     let topics = || facts.activity.values().flat_map(|activity| &activity.topics);
     let sum = |value: String| or_dash(facts.gaps.is_empty().then_some(value));
+    let is_sampled = facts.activity.values().all(|activity| activity.window_ms > 0);
+    let total_rate = |bytes: u64| sum(or_dash(is_sampled.then(|| rate(bytes))));
+    let is_complete = brokers.iter().all(|broker| !broker.is_fenced);
+    let stored = is_complete.then(|| size(topics().map(|topic| topic.stored_bytes).sum()));
     let chart = |title, format, base| Chart { title, now_ms: visit.now_ms, format, base };
     let bytes = |read: fn(&ActivitySample) -> u64| {
         points(
@@ -48,9 +52,9 @@ pub(crate) async fn show(Extension(visit): Extension<Visit>) -> Page {
         dl.card.stats {
             (stat("Brokers", format!("{} of {}", brokers.iter().filter(|broker| !broker.is_fenced).count(), brokers.len())))
             (stat("All partitions", count(partitions.len() as u64)))
-            (stat("Stored, with replicas", sum(size(topics().map(|topic| topic.stored_bytes).sum()))))
-            (stat("In, last 30 s", sum(rate(topics().map(|topic| topic.bytes_in_per_second).sum()))))
-            (stat("Out, last 30 s", sum(rate(topics().map(|topic| topic.bytes_out_per_second).sum()))))
+            (stat("Stored, with replicas", sum(or_dash(stored))))
+            (stat("In, last 30 s", total_rate(topics().map(|topic| topic.bytes_in_per_second).sum())))
+            (stat("Out, last 30 s", total_rate(topics().map(|topic| topic.bytes_out_per_second).sum())))
             (stat("Connections", sum(count(facts.activity.values().map(|activity| activity.connections).sum::<u64>()))))
         }
         div.pair {
@@ -142,7 +146,7 @@ fn broker(facts: &Facts, broker: &BrokerOverview) -> Html {
         article.broker {
             h3 { "Broker " (id) " " (status_badge(broker)) @if overview.controller == Some(id) { " " span.badge.plain { "controller" } } }
             p.muted { "leads " (count(leads as u64)) " of " (plural(holds, "replica")) }
-            @if let Some(usage) = activity {
+            @if let Some(usage) = activity.filter(|usage| usage.disk_total_bytes > 0) {
                 p.muted { "disk: " (size(usage.disk_free_bytes)) " of " (size(usage.disk_total_bytes)) " free" }
                 progress value=(usage.disk_total_bytes.saturating_sub(usage.disk_free_bytes)) max=(usage.disk_total_bytes) aria-label="Used disk space" {}
             }

@@ -34,7 +34,7 @@ pub(crate) async fn frame(
 ) -> Result<Page, Page> {
     let name = &topic.name;
     let totals = visit.totals(true).await?;
-    let usage = totals.usage.as_ref().map(|all| all.get(name).copied().unwrap_or_default());
+    let usage = totals.usage(name);
     let readers =
         totals.groups.iter().filter(|group| group.topics.iter().any(|topic| topic.topic == *name));
     let remote = uploaded(visit, name).await;
@@ -43,10 +43,10 @@ pub(crate) async fn frame(
         (totals.notices())
         dl.card.stats {
             (stat("Partitions", count(topic.partitions.len() as u64)))
-            (stat("Size", or_dash(usage.map(|usage| size(usage.bytes)))))
+            (stat("Size", or_dash(usage.bytes.map(size))))
             @if !remote.is_empty() { (stat("In the bucket", size(remote.iter().map(|log| log.size_bytes).sum()))) }
-            (stat("In", or_dash(usage.map(|usage| rate(usage.rate_in)))))
-            (stat("Out", or_dash(usage.map(|usage| rate(usage.rate_out)))))
+            (stat("In", or_dash(usage.rate_in.map(rate))))
+            (stat("Out", or_dash(usage.rate_out.map(rate))))
             div.stat.wide { dt { "Read by" } dd { (reader_links(&totals, &Vec::from_iter(readers.map(|group| &*group.group)))) } }
         }
         nav.tabs aria-label="Topic" {

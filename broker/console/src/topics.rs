@@ -35,25 +35,23 @@ pub(crate) async fn list(
             .iter()
             .for_each(|topic| readers.entry(&topic.topic).or_default().push(&group.group));
     }
-    let usage = |topic: &TopicListing| {
-        totals.usage.as_ref().map(|all| all.get(&topic.name).copied().unwrap_or_default())
-    };
+    let usage = |topic: &TopicListing| totals.usage(&topic.name);
     let table = listing
         .table(&topics, &[])
         .sorted("Name", |topic| &topic.name)
         .sorted("#Partitions", |topic| topic.partitions)
         .sorted("#Replicas", |topic| topic.replication_factor)
-        .sorted("#Size", |topic| usage(topic).map(|usage| usage.bytes))
-        .sorted("#In", |topic| usage(topic).map(|usage| usage.rate_in))
-        .sorted("#Out", |topic| usage(topic).map(|usage| usage.rate_out))
+        .sorted("#Size", |topic| usage(topic).bytes)
+        .sorted("#In", |topic| usage(topic).rate_in)
+        .sorted("#Out", |topic| usage(topic).rate_out)
         .unsorted("Read by");
     let table = table.show(|topic| html! {
         td.name { (topic_link(&topic.name)) @if topic.is_internal { " " span.badge.plain { "internal" } } }
         td.number { (topic.partitions) }
         td.number { (topic.replication_factor) }
-        td.number { (or_dash(usage(topic).map(|usage| size(usage.bytes)))) }
-        td.number { (or_dash(usage(topic).map(|usage| rate(usage.rate_in)))) }
-        td.number { (or_dash(usage(topic).map(|usage| rate(usage.rate_out)))) }
+        td.number { (or_dash(usage(topic).bytes.map(size))) }
+        td.number { (or_dash(usage(topic).rate_in.map(rate))) }
+        td.number { (or_dash(usage(topic).rate_out.map(rate))) }
         td { (reader_links(&totals, readers.get(&*topic.name).map_or(&[], Vec::as_slice))) }
     });
     let body = html! {

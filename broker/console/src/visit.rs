@@ -1,6 +1,6 @@
 //! The user of one request, and the client that acts for that user.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -33,18 +33,30 @@ pub(crate) struct Visit {
     registry: Option<Registry>,
 }
 
-/// The size of a topic without its followers, and its rates in bytes per second.
+/// The size of a topic without its followers, and its rates in bytes per second. `None` is unknown.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
-    pub(crate) bytes: u64,
-    pub(crate) rate_in: u64,
-    pub(crate) rate_out: u64,
+    pub(crate) bytes: Option<u64>,
+    pub(crate) rate_in: Option<u64>,
+    pub(crate) rate_out: Option<u64>,
+}
+
+/// What the brokers have reported of a topic.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sums {
+    bytes: u64,
+    rate_in: u64,
+    rate_out: u64,
 }
 
 /// What all brokers report about their topics and groups.
 pub(crate) struct Totals {
     /// `None` if the user may not describe the cluster, or a broker has not responded.
-    pub(crate) usage: Option<BTreeMap<String, Usage>>,
+    sums: Option<BTreeMap<String, Sums>>,
+    /// Whether all brokers have run long enough to measure rates.
+    has_rates: bool,
+    /// The topics with a partition whose size no leader reports.
+    leaderless: BTreeSet<String>,
     /// Sorted by name.
     pub(crate) groups: Vec<GroupLag>,
     /// The brokers whose groups are missing.
@@ -53,6 +65,16 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
+    pub(crate) fn usage(&self, topic: &str) -> Usage {
+        let Some(all) = &self.sums else { return Usage::default() };
+        let sums = all.get(topic).copied().unwrap_or_default();
+        Usage {
+            bytes: (!self.leaderless.contains(topic)).then_some(sums.bytes),
+            rate_in: self.has_rates.then_some(sums.rate_in),
+            rate_out: self.has_rates.then_some(sums.rate_out),
+        }
+    }
+
     /// Says what is missing.
     pub(crate) fn notices(&self) -> Html {
         html! {
@@ -115,7 +137,12 @@ impl Visit {
             ask_each(&ids, |id| self.admin.list_lags(id)),
         );
         let is_complete = activity.len() == ids.len();
-        let mut usage: BTreeMap<String, Usage> = BTreeMap::new();
+        let has_rates = activity.values().all(|activity| activity.window_ms > 0);
+        let leaderless = match with_usage && !down.is_empty() {
+            true => self.leaderless_topics().await?,
+            false => BTreeSet::new(),
+        };
+        let mut usage: BTreeMap<String, Sums> = BTreeMap::new();
         for topic in activity.into_values().flat_map(|activity| activity.topics) {
             let sum = usage.entry(topic.topic).or_default();
             sum.bytes += topic.led_bytes;
@@ -127,7 +154,19 @@ impl Visit {
         groups.sort_by(|left, right| left.group.cmp(&right.group));
         // After a failover, two brokers report a group for a moment.
         groups.dedup_by(|left, right| left.group == right.group);
-        Ok(Totals { usage: is_complete.then_some(usage), groups, silent, down })
+        let sums = is_complete.then_some(usage);
+        Ok(Totals { sums, has_rates, leaderless, groups, silent, down })
+    }
+
+    async fn leaderless_topics(&self) -> Result<BTreeSet<String>, Page> {
+        let topics = self.admin.list_topics().await?;
+        let names: Vec<_> = topics.iter().map(|topic| topic.name.as_str()).collect();
+        let mut described = self.admin.describe_topics(&names).await?;
+        described.retain(|(_, topic)| {
+            let mut partitions = topic.iter().flat_map(|topic| &topic.partitions);
+            partitions.any(|partition| partition.leader.is_none())
+        });
+        Ok(described.into_iter().map(|(name, _)| name).collect())
     }
 }
 

@@ -86,6 +86,12 @@ impl Loads {
         })
     }
 
+    /// Whether a leader has reported the log to this controller.
+    #[must_use]
+    pub fn has_report(&self, name: &TopicIdPartition) -> bool {
+        self.partitions.contains_key(name)
+    }
+
     /// About the size of one replica of a topic, in both tiers.
     #[must_use]
     pub fn topic_bytes(&self, topic: &TopicImage) -> u64 {

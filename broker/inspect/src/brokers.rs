@@ -280,7 +280,13 @@ impl Facts {
             BrokerFault::HungDisk | BrokerFault::SlowDisk => (
                 if fault == BrokerFault::HungDisk { "hung-disk" } else { "slow-disk" },
                 activity.and_then(|activity| activity.samples.last()).map(|sample| {
-                    format!("its last syncs took {} on average", latency(sample.sync_us))
+                    match sample.sync_us {
+                        0 => format!(
+                            "no sync has finished in {}",
+                            span(sample.duration_ms.cast_signed())
+                        ),
+                        sync_us => format!("its last syncs took {} on average", latency(sync_us)),
+                    }
                 }),
                 "check the disk, the kernel's log, and other programs that use the disk; if such \
                  syncs are normal, set broker.ejection.enable=false",

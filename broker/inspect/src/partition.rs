@@ -291,7 +291,7 @@ fn follower(facts: &Facts, partition: &PartitionOverview, id: i32) -> Finding {
     if partition.adding.contains(&id) {
         return Finding::new("move", format!("{name} is moving to broker {id}"))
             .evidence(lag)
-            .evidence(leader.map(|activity| {
+            .evidence(leader.filter(|activity| activity.move_bytes_left > 0).map(|activity| {
                 format!("its leader has {} left to copy", size(activity.move_bytes_left))
             }))
             .next("wait for the move, or cancel it", "varve cluster partitions move-status");

@@ -161,7 +161,7 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
             broker.rack.clone().into(),
             broker.status().name().into(),
             yes(overview.controller == Some(broker.id)).into(),
-            yes(overview.voters.contains(&broker.id)).into(),
+            (!overview.voters.is_empty()).then(|| yes(overview.voters.contains(&broker.id))).into(),
             count(|one, id| one.leader == Some(id)).into(),
             count(|one, id| one.replicas.contains(&id)).into(),
             count(|one, id| one.isr.contains(&id)).into(),

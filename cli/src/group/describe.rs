@@ -53,7 +53,9 @@ pub(super) async fn describe(
     let mut texts = Vec::new();
     for name in &names {
         let group = admin.describe_group(name).await?;
-        let measured = admin.describe_lag(name).await.unwrap_or_default();
+        let measured = admin.describe_lag(name).await.ok();
+        let is_measured = measured.is_some();
+        let measured = measured.unwrap_or_default();
         let mut lags = Lags::of(&admin, &group, &measured).await?;
         lags.correct(&measured);
         lags.note_gaps(&group);
@@ -79,9 +81,9 @@ pub(super) async fn describe(
             "balancer": group.protocol,
             "members": group.members.len(),
             "total_lag": lags.total(),
-            "retried": retried,
-            "failed": failed,
-            "dead_letters": measured.dead_letters(),
+            "retried": is_measured.then_some(retried),
+            "failed": is_measured.then_some(failed),
+            "dead_letters": is_measured.then(|| measured.dead_letters()),
             "topics": topics.json(),
             "commits": commits.json(),
         }));
@@ -95,7 +97,7 @@ pub(super) async fn describe(
             group.state,
             one_line(if group.protocol.is_empty() { "-" } else { &group.protocol }),
             group.members.len(),
-            lags.total(),
+            lags.total_text(),
         );
         let summary = match measured.is_share() {
             true => format!(
@@ -284,8 +286,18 @@ impl Lags {
         }
     }
 
-    fn total(&self) -> i64 {
-        self.partitions.values().filter_map(Lag::records).sum()
+    /// `None` if the lag of any partition is unknown.
+    fn total(&self) -> Option<i64> {
+        self.partitions.values().map(Lag::records).sum()
+    }
+
+    fn total_text(&self) -> String {
+        let known: i64 = self.partitions.values().filter_map(Lag::records).sum();
+        match self.total() {
+            Some(total) => total.to_string(),
+            None if known > 0 => format!("at least {known}"),
+            None => "-".to_owned(),
+        }
     }
 
     fn commit_table(&self, group: &GroupDescription) -> Table {
@@ -320,15 +332,15 @@ impl Lags {
     }
 
     fn topic_table(&self) -> Table {
-        let mut topics: BTreeMap<&str, (i64, Option<i64>, Option<i64>)> = BTreeMap::new();
+        let mut topics: BTreeMap<&str, Vec<&Lag>> = BTreeMap::new();
         for (at, lag) in &self.partitions {
-            let entry = topics.entry(&at.topic).or_default();
-            entry.0 += lag.records().unwrap_or(0);
-            entry.1 = entry.1.max(lag.behind_ms);
-            entry.2 = entry.2.into_iter().chain(lag.time_to_loss_ms).min();
+            topics.entry(&at.topic).or_default().push(lag);
         }
         let mut table = Table::new(["TOPIC", "LAG", "LAG-TIME", "TIME-TO-LOSS"]);
-        for (topic, (records, behind_ms, loss_ms)) in topics {
+        for (topic, lags) in topics {
+            let records: Option<i64> = lags.iter().map(|lag| lag.records()).sum();
+            let behind_ms = lags.iter().try_fold(0, |max, lag| Some(lag.behind_ms?.max(max)));
+            let loss_ms = lags.iter().filter_map(|lag| lag.time_to_loss_ms).min();
             table.row([
                 topic.into(),
                 records.into(),
@@ -358,6 +370,17 @@ mod tests {
         assert_eq!(lag(Some(3), 6, 10).records(), Some(4));
         assert_eq!(lag(Some(12), 6, 10).records(), Some(0));
         assert_eq!(Lag::default().records(), None);
+    }
+
+    /// Regression: a group whose only partition had no leader had a total lag of 0.
+    #[test]
+    fn a_sum_with_an_unknown_lag_is_unknown() {
+        let partitions = BTreeMap::from([(TopicPartition::new("orders", 0), Lag::default())]);
+        let mut lags = Lags { partitions };
+        assert_eq!((lags.total(), lags.total_text()), (None, "-".to_owned()));
+        let known = Lag { unread: Some(3), ..Lag::default() };
+        lags.partitions.insert(TopicPartition::new("orders", 1), known);
+        assert_eq!((lags.total(), lags.total_text()), (None, "at least 3".to_owned()));
     }
 
     /// Regression: without a commit, the command counted the whole log, and the metrics did not.

@@ -8,7 +8,7 @@ use varve_client::mirror::Promotion;
 use varve_inspect::units::{plural, span};
 use varve_mirror::{Note, Promote, PromoteError, Source, Stage, aborted_at_cut};
 
-use super::status::{describe, lag, lag_ms, print_sources};
+use super::status::{describe, lag_min, lag_ms, print_sources};
 use super::{Selection, SourceLogin, names, one_source};
 use crate::bench::parse_duration;
 use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
@@ -212,7 +212,7 @@ pub(super) async fn fail_over(
 fn print_risks(mirror: &MirrorDescription) {
     let name = &mirror.name;
     let partitions = || mirror.partitions.iter();
-    let known = partitions().filter_map(lag).fold(0, i64::saturating_add);
+    let known = partitions().filter_map(lag_min).fold(0, i64::saturating_add);
     let known = if known > 0 { format!(", at least {known} offsets") } else { String::new() };
     match partitions().try_fold(0, |longest, partition| Some(longest.max(lag_ms(partition)?))) {
         Some(lag_ms) => print_note(&format!(

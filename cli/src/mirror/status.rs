@@ -121,7 +121,7 @@ async fn wait_quietly(
             progress.note(&crate::style::one_line(&fault));
         }
         progress.set_left(
-            partitions(&mirrors).filter_map(lag).fold(0, i64::saturating_add).unsigned_abs(),
+            partitions(&mirrors).filter_map(lag_min).fold(0, i64::saturating_add).unsigned_abs(),
         );
     }
 }
@@ -140,8 +140,8 @@ fn state_cell(mirror: &MirrorDescription, health: Option<MirrorHealth>) -> Cell 
     }
 }
 
-pub(super) fn lag(partition: &MirrorPartition) -> Option<i64> {
-    partition.progress.as_ref()?.lag()
+pub(super) fn lag_min(partition: &MirrorPartition) -> Option<i64> {
+    partition.progress.as_ref()?.lag_min()
 }
 
 pub(super) fn lag_ms(partition: &MirrorPartition) -> Option<i64> {
@@ -175,7 +175,7 @@ fn partition_table(mirrors: &[MirrorDescription]) -> Table {
                 index.into(),
                 state_cell(mirror, Some(partition.health())),
                 partition.progress.as_ref().map(|progress| progress.end.0).into(),
-                lag(partition).into(),
+                partition.progress.as_ref().and_then(|progress| progress.lag()).into(),
                 lag_ms(partition).map(|lag_ms| lag_ms / 1_000).into(),
                 partition.state.cut_offset().map(|cut| cut.0).into(),
             ]);

@@ -68,8 +68,8 @@ pub struct PlannedMove {
     pub from: Vec<i32>,
     /// Its replicas after the move, the preferred leader first.
     pub to: Vec<i32>,
-    /// The bytes to copy.
-    pub bytes: i64,
+    /// The bytes to copy. `None` if the controller does not know the size of the partition.
+    pub bytes: Option<i64>,
     /// Such as `balance bytes`. The text is for people, and may change between versions.
     pub reason: String,
 }
@@ -145,7 +145,7 @@ impl Admin {
                     partition: TopicPartition::new(one.topic.as_str(), one.partition),
                     from: one.from,
                     to: one.to,
-                    bytes: one.bytes,
+                    bytes: (!one.is_size_unknown).then_some(one.bytes),
                     reason: one.reason,
                 });
                 Ok(ResponseOutcome::Done(PlacementPlan {

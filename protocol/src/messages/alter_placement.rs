@@ -49,5 +49,8 @@ message! {
         /// The bytes to copy.
         bytes: i64 = 0, 0..;
         reason: String = String::new(), 0..;
+    } tagged {
+        // The controller has no report of the log, so `bytes` means nothing.
+        0 => is_size_unknown: bool = false, 0..;
     }
 }

@@ -162,5 +162,8 @@ message! {
         settings: Vec<SettingChange> = Vec::new(), 0..;
         /// After a purge: what may still have its records.
         erasure: PendingErasure = PendingErasure::default(), 0..;
+    } tagged {
+        // `kept_bytes` lacks partitions that no leader has reported to this controller.
+        0 => is_size_unknown: bool = false, 0..;
     }
 }

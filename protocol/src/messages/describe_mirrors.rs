@@ -103,6 +103,8 @@ pub enum MirrorHealth {
     Following,
     /// It has copied gaps, and has not compared both sides since.
     Unverified,
+    /// It has caught up before, but has not confirmed that for [`FAILURE_AGE_MS_MIN`].
+    Behind,
     /// It has not caught up since its start, a halt, or an election.
     Copying,
     /// Its leader has not committed the cut.
@@ -127,6 +129,7 @@ impl MirrorHealth {
             Self::Promoted => "promoted",
             Self::Following => "following",
             Self::Unverified => "unverified",
+            Self::Behind => "behind",
             Self::Copying => "copying",
             Self::Promoting => "promoting",
             Self::Paused => "paused",
@@ -152,6 +155,7 @@ impl MirrorPartition {
             (None, None, Some(progress)) => match &progress.failure {
                 Some(failure) if failure.age_ms >= FAILURE_AGE_MS_MIN => MirrorHealth::Retrying,
                 _ if progress.lag_ms < 0 || !self.state.is_awaited => MirrorHealth::Copying,
+                _ if progress.lag_ms >= FAILURE_AGE_MS_MIN => MirrorHealth::Behind,
                 _ if self.state.is_unverified() => MirrorHealth::Unverified,
                 _ => MirrorHealth::Following,
             },
@@ -179,6 +183,16 @@ impl MirrorPartition {
                 let failure = self.progress.as_ref()?.failure.as_ref()?;
                 Some(format!("retrying for over {} s: {}", FAILURE_AGE_MS_MIN / 1_000, failure.text))
             }
+            // A rate limit also delays the next response of the source.
+            MirrorHealth::Behind
+                if self.progress.as_ref()?.lag().is_none()
+                    && source.options.bytes_per_second_max == 0 =>
+            {
+                Some(format!(
+                    "the end of the source is unknown for over {} s; check the source and the network",
+                    FAILURE_AGE_MS_MIN / 1_000
+                ))
+            }
             MirrorHealth::Split => {
                 let strays = self.state.cut?.strays()?;
                 let remedy = match source.promotion? {
@@ -197,9 +211,51 @@ impl MirrorPartition {
 }
 
 impl MirrorProgress {
-    /// The offsets that the mirror lacks, as far as it knows.
+    /// The offsets that the mirror lacks. `None` unless the end of the source is current.
     #[must_use]
     pub fn lag(&self) -> Option<i64> {
+        let lag = self.lag_min()?;
+        let is_current = match &self.failure {
+            Some(failure) => lag > 0 && failure.age_ms < FAILURE_AGE_MS_MIN,
+            // Without a lag, `lag_ms` is the age of `source_end`.
+            None => lag > 0 || self.lag_ms < FAILURE_AGE_MS_MIN,
+        };
+        is_current.then_some(lag)
+    }
+
+    /// The offsets that the mirror lacks of the last known end of its source.
+    #[must_use]
+    pub fn lag_min(&self) -> Option<i64> {
         (self.source_end.0 >= 0).then(|| self.source_end.0.saturating_sub(self.end.0).max(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a mirror whose source did not respond was following, with a lag of 0.
+    #[test]
+    fn an_old_end_of_the_source_gives_no_lag() {
+        let failure = MirrorFailure { age_ms: 500, ..MirrorFailure::default() };
+        for (source_end, lag_ms, failure, expected) in [
+            (5, 500, None, ("following", Some(0), false)),
+            (5, 500, Some(failure), ("following", None, false)),
+            (5, 60_000, None, ("behind", None, true)),
+            (9, 60_000, None, ("behind", Some(4), false)),
+        ] {
+            let progress = MirrorProgress {
+                end: Offset(5),
+                source_end: Offset(source_end),
+                lag_ms,
+                failure,
+                ..MirrorProgress::default()
+            };
+            let lag = progress.lag();
+            let state = MirrorState { is_awaited: true, ..MirrorState::default() };
+            let partition = MirrorPartition { state, progress: Some(progress) };
+            let has_fault = partition.fault(&MirrorSource::default()).is_some();
+            assert_eq!((partition.health().name(), lag, has_fault), expected);
+        }
     }
 }

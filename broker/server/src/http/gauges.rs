@@ -175,6 +175,14 @@ pub fn write_disk(data_dir: &Path, disk: DiskState, kept_bytes: u64, out: &mut E
             "Size of the file system with the data directory.",
             disk.total_bytes,
         ),
+    ] {
+        out.family(name, Kind::Gauge, help);
+        // Otherwise the broker has not measured the file system.
+        if disk.total_bytes > 0 {
+            out.count(name, &labels, value);
+        }
+    }
+    for (name, help, value) in [
         (
             "varve_disk_kept_bytes",
             "Records that are kept only for an undo. They go before the space is low.",
@@ -238,6 +246,13 @@ mod tests {
         for line in lines {
             assert!(text.lines().any(|found| found == *line), "no {line} in:\n{text}");
         }
+    }
+
+    #[test]
+    fn a_disk_that_is_not_measured_has_no_free_space_of_0() {
+        let mut out = Exposition::default();
+        write_disk(Path::new("data"), DiskState::default(), 0, &mut out);
+        assert!(!out.into_text().contains("\nvarve_disk_free_bytes{"));
     }
 
     #[test]

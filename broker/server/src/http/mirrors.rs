@@ -9,7 +9,8 @@ use varve_protocol::messages::describe_mirrors::{
 use varve_runtime::metrics::{Exposition, Kind, seconds};
 
 /// A partition with a responding leader is never offline.
-const STATES: [MirrorHealth; 9] = [
+const STATES: [MirrorHealth; 10] = [
+    MirrorHealth::Behind,
     MirrorHealth::Copying,
     MirrorHealth::Unverified,
     MirrorHealth::Following,
@@ -30,7 +31,10 @@ const TOPIC_FAMILIES: [Family; 3] = [
         "Offsets of its `source` that a mirror `topic` lacks, in the partitions that this broker leads. Missing if it is unknown.",
         |mirror| {
             let lags = progress(mirror).filter_map(MirrorProgress::lag);
-            lags.reduce(i64::saturating_add).map(|lag| lag as f64)
+            let sum = lags.reduce(i64::saturating_add)?;
+            // A 0 that lacks partitions is unknown.
+            let is_complete = progress(mirror).all(|progress| progress.lag().is_some());
+            (sum > 0 || is_complete).then_some(sum as f64)
         },
     ),
     (

@@ -223,17 +223,25 @@ impl Broker {
                 accepted.sum(|metrics| metrics.sent_bytes.value())
                     + dialed.map_or(0, |dialer| dialer.sent().value()),
             ),
-            (
-                "varve_move_remaining_bytes",
-                Kind::Gauge,
-                "Bytes that partitions with their leader on this broker have still to copy to new replicas.",
-                self.move_bytes_left(lags),
-            ),
         ];
         for (name, kind, help, value) in rows {
             out.family(name, kind, help);
             out.count(name, &[], value);
         }
+        let name = "varve_move_remaining_bytes";
+        let help = "Bytes that partitions with their leader on this broker have still to copy to new replicas.";
+        out.family(name, Kind::Gauge, help);
+        // A busy shard reports no lags.
+        if !lags.is_empty() || !self.leads_move() {
+            out.count(name, &[], self.move_bytes_left(lags));
+        }
+    }
+
+    fn leads_move(&self) -> bool {
+        let own = Some(self.metadata.broker_id());
+        let image = self.metadata.image();
+        let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+        partitions.any(|partition| partition.leader == own && !partition.adding.is_empty())
     }
 
     fn write_clock(&self, out: &mut Exposition) {

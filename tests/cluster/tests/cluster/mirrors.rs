@@ -223,6 +223,7 @@ fn an_outage_of_the_source_halts_nothing() {
         sleep(90 * SECOND).await;
         let found = sites.wait_for("the status", |_| true).await.remove(0).progress.unwrap();
         assert!(found.lag_ms >= 90_000 && found.failure.is_some(), "{found:?}");
+        assert_eq!(found.lag(), None);
         sites.source.brokers().into_iter().for_each(|broker| sites.source.restart(broker));
         send(&sites.producer, 5..10).await;
         assert_eq!(sites.check_equal(false).await.progress.unwrap().failure, None);

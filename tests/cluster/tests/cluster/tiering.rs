@@ -881,6 +881,6 @@ fn the_balancer_counts_only_the_records_that_a_move_copies() {
         let change = PlacementChange::Drain { broker: 1, allow_fewer_racks: false };
         let plan = it.admin.alter_placement(change, true).await.unwrap();
         let planned = plan.moves.iter().find(|it| it.partition == at()).unwrap();
-        assert!((2_000..4_000).contains(&planned.bytes), "{planned:?}");
+        assert!((2_000..4_000).contains(&planned.bytes.unwrap()), "{planned:?}");
     });
 }

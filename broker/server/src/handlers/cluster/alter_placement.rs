@@ -9,7 +9,7 @@ use varve_controller::balancer::{
     Move, PlacementError, Plan, Situation, plan_intent, plan_moves, plan_replication_factor,
     why_not_balancing, why_waiting,
 };
-use varve_controller::{ChangeError, ReleasePartitions, StartMoves};
+use varve_controller::{ChangeError, Loads, ReleasePartitions, StartMoves};
 use varve_metadata::BrokerIntent;
 use varve_metadata::record::BrokerIntentRecord;
 use varve_protocol::error_code::ErrorCode;
@@ -89,7 +89,7 @@ async fn respond(
         }
         _ => return Err(Rejection::Unsupported("this action")),
     };
-    Ok(response_of(plan))
+    Ok(response_of(plan, &metadata.loads().lock()))
 }
 
 /// Without the sizes, a plan could overlook that a disk is too small.
@@ -136,12 +136,12 @@ async fn set_replication_factor(
 
 fn describe(situation: &Situation<'_>) -> AlterPlacementResponse {
     let pause = why_not_balancing(situation);
-    let mut response = response_of(plan_moves(situation, pause.is_none()));
+    let mut response = response_of(plan_moves(situation, pause.is_none()), situation.loads);
     response.obstacles.extend(why_waiting(situation).into_iter().chain(pause));
     response
 }
 
-fn response_of(Plan { moves, blocked }: Plan) -> AlterPlacementResponse {
+fn response_of(Plan { moves, blocked }: Plan, loads: &Loads) -> AlterPlacementResponse {
     let mut by_cause = BTreeMap::new();
     for one in &blocked {
         by_cause.entry((one.reason, one.obstacle)).or_insert((one, 0)).1 += 1;
@@ -158,6 +158,7 @@ fn response_of(Plan { moves, blocked }: Plan) -> AlterPlacementResponse {
         to: numbers(&planned.to),
         bytes: i64::try_from(planned.bytes()).unwrap_or(i64::MAX),
         reason: planned.reason.to_string(),
+        is_size_unknown: planned.added().next().is_some() && !loads.has_report(&planned.partition),
     });
     AlterPlacementResponse {
         moves: moves.collect(),

@@ -177,7 +177,12 @@ fn describe_operation(
         }
         _ => image.trims_of(operation).map(|(_, trim)| trim.bytes).fold(0, u64::saturating_add),
     };
+    let is_size_unknown = image.topic_deleted_by(operation).is_some_and(|topic| {
+        let loads = metadata.loads().lock();
+        !topic.topic_id_partitions().all(|name| loads.has_report(&name))
+    });
     DescribedOperation {
+        is_size_unknown,
         id: operation.id,
         state: operation.state.clone(),
         remaining_ms: image
