@@ -33,6 +33,18 @@ pub(super) fn check_message<S: Storage>(
     }
 }
 
+/// Whether a follower rejects an append at or before an entry that it has acknowledged. Either the
+/// rejection is late, or the follower has lost entries, which its query then shows.
+///
+/// While it probes a follower, `raft` 0.7 would go back behind the acknowledged entries.
+pub(super) fn is_stale_rejection<S: Storage>(raft: &Raft<S>, message: &Message) -> bool {
+    message.msg_type == MessageType::MsgAppendResponse
+        && message.reject
+        && message.term == raft.term
+        && raft.state == StateRole::Leader
+        && raft.prs().get(message.from).is_some_and(|progress| message.index <= progress.matched)
+}
+
 /// Whether a message of the current leader shows that the leader lacks an entry that this broker
 /// has committed.
 pub(super) fn shows_divergence<S: Storage>(raft: &Raft<S>, message: &Message) -> bool {

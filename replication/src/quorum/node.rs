@@ -11,7 +11,7 @@ use super::backoff::ElectionBackoff;
 use super::catch_up::CatchUp;
 use super::convert::conf_change;
 use super::entry::{MembershipChange, QuorumDoubt, QuorumSnapshot};
-use super::guard::{check_message, is_between_brokers, shows_divergence};
+use super::guard::{check_message, is_between_brokers, is_stale_rejection, shows_divergence};
 use super::message;
 use super::raft_ids::raft_id;
 use super::report::{LogMessage, Position};
@@ -169,7 +169,7 @@ impl Quorum {
             return Err(MessageError::Local);
         }
         check_message(&self.node.raft, &message).map_err(MessageError::Contradiction)?;
-        if self.has_led_alone(from) {
+        if self.has_led_alone(from) || is_stale_rejection(&self.node.raft, &message) {
             return Ok(());
         }
         if shows_divergence(&self.node.raft, &message) {

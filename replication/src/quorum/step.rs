@@ -14,6 +14,9 @@ use super::raft_ids::{broker_id, raft_id};
 use super::terms::TermHistory;
 use super::vocabulary::{Persist, QuorumDone, QuorumStep};
 
+/// The room that raft keeps for the entries of the next step. `raft` 0.7 never shrinks it by itself.
+const UNSTABLE_ENTRIES_KEPT: usize = 256;
+
 impl Quorum {
     /// Whether [`Self::poll`] returns a step.
     #[must_use]
@@ -89,6 +92,7 @@ impl Quorum {
         done.messages = self.outgoing(ready.take_persisted_messages());
         let mut committed = ready.take_committed_entries();
         let mut light = self.node.advance_append(ready);
+        self.node.raft.raft_log.unstable.entries.shrink_to(UNSTABLE_ENTRIES_KEPT);
         if let Some(commit) = light.commit_index() {
             self.node.mut_store().set_commit(commit);
         }

@@ -12,6 +12,7 @@ mod confirmed;
 mod damaged;
 mod lost;
 mod search;
+mod upstream;
 mod voters;
 
 /// The durable data of a broker.
