@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
 
+use varve_protocol::mirror::HaltReason;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord, patch_base_offset_and_epoch};
 
 use super::*;
@@ -189,6 +190,13 @@ impl Script {
                 print(&())
             }
             "maintain" => self.printed(|replica, cx| replica.on_maintenance(cx)),
+            "view" => {
+                let RoleView { hidden_end, mirror, own_cut, .. } = self.replica.view();
+                match mirror.and_then(|mirror| mirror.cut) {
+                    Some(cut) => format!("cut {}, own cut {own_cut}", print(&cut.offset)),
+                    None => format!("hidden end {hidden_end}"),
+                }
+            }
             "remove" => {
                 let cause = match (arguments.flag("deleted"), arguments.flag("moved")) {
                     (true, _) => RemovalCause::TopicDeleted,
@@ -248,9 +256,10 @@ impl Script {
                     None => Acks::All,
                 };
                 let is_from_client = !arguments.flag("coordinator");
+                let names_epoch = !is_from_client && !arguments.flag("any_epoch");
                 let request = AppendRequest {
                     acks,
-                    epoch: (!is_from_client).then_some(epoch),
+                    epoch: names_epoch.then_some(epoch),
                     is_from_client,
                     has_producer: arguments.flag("producer"),
                     is_relayable: arguments.flag("relayable"),
@@ -261,6 +270,11 @@ impl Script {
                     self.input(|replica, cx| replica.on_appended(cx.log.facts().end, cx));
                 }
                 print(&result)
+            }
+            "mirrored" => {
+                let offset = arguments.offset("offset").unwrap_or(self.log.facts().end);
+                let mirrored = Mirrored { epoch, offset, batches: arguments.batches(offset).bytes };
+                self.printed(|replica, cx| replica.on_mirrored(&mirrored, cx))
             }
             "progress" => {
                 let log_end = arguments.offset("end").unwrap();
@@ -463,6 +477,13 @@ impl Arguments<'_> {
             &mut assignment.recovery,
             self.epoch("recovery").map(|epoch| Some(Recovery { epoch, log_end })),
         );
+        set(&mut assignment.hidden_end, self.offset("hidden"));
+        self.change_pointer(assignment);
+        self.change_mirror(&mut assignment.mirror);
+    }
+
+    /// `dropped` is the end of a trim that can no longer be undone.
+    fn change_pointer(&mut self, assignment: &mut Assignment) {
         if let Some(offsets) = self.range("bucket") {
             let lost = self.range("lost").unwrap_or_default();
             let end_epoch = self.epoch("end_epoch").unwrap_or(LeaderEpoch(1));
@@ -475,7 +496,31 @@ impl Arguments<'_> {
                 marker_count: self.number("markers").unwrap_or(0),
                 ..RemoteLog::default()
             };
-            assignment.remote = if self.flag("copy") { log.into_copy() } else { log.into_tier() };
+            assignment.remote = if self.flag("backup") {
+                log.into_backup()
+            } else if self.flag("copy") {
+                log.into_copy()
+            } else {
+                log.into_tier()
+            };
+        }
+        if let Some(start) = self.offset("dropped") {
+            assignment.remote = assignment.remote.starting_at(start);
+        }
+    }
+
+    /// `promoted` is the first epoch after the promotion, and `cut` the offset in the metadata.
+    fn change_mirror(&mut self, mirror: &mut Option<MirrorState>) {
+        set(mirror, self.number("mirror").map(|flag| (flag == 1).then(MirrorState::default)));
+        let Some(state) = mirror else { return };
+        state.halt = self.flag("halted").then_some(HaltReason::Paused);
+        set(&mut state.start, self.offset("mirror_start"));
+        set(&mut state.policy_end, self.offset("policy_end"));
+        if let Some(epoch) = self.epoch("promoted") {
+            state.cut = Some(MirrorCut { epoch, ..MirrorCut::default() });
+        }
+        if let Some(cut) = &mut state.cut {
+            set(&mut cut.offset, self.offset("cut").map(Some));
         }
     }
 }
