@@ -6,19 +6,32 @@ use varve_controller::plan::{
     plan_alter_partition, plan_fence, plan_register_broker, plan_register_member,
     plan_reported_election, plan_unfence, plan_withdrawal,
 };
-use varve_controller::{BrokerRegistration, IsrChange, LogReports, ReportedLog};
+use varve_controller::{
+    AlterHistory, AlterMirrors, BrokerRegistration, Change, IdSource, IsrChange, LogReports,
+    Planning, ReportedLog, UndoOperation,
+};
 use varve_metadata::MetadataImage;
-use varve_metadata::record::{MetadataRecord, PartitionRecord, RemoteLogRecord, TopicRecord};
+use varve_metadata::record::{
+    MetadataRecord, MirrorSourceRecord, MirrorStateRecord, PartitionRecord, RemoteLogRecord,
+    TopicRecord,
+};
 use varve_metadata::topic_config::StaticConfig;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::{Actor, DropReason, OperationId};
+use varve_protocol::messages::alter_history::{HistoryEdit, PartitionTrim};
+use varve_protocol::messages::alter_mirrors::MirrorEdit;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::messages::step_down::PartitionVersion;
+use varve_protocol::mirror::{MirrorReport, MirrorSource, MirrorState, Promotion};
 use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{
-    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, PartitionIndex, TopicId,
-    TopicIdPartition,
+    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex,
+    TimestampMs, TopicId, TopicIdPartition,
 };
+use varve_replication::quorum::{Quorum, QuorumOptions};
 use varve_replication::{Assignment, Decision, LogReport, Proposal, ProposalKind};
+
+use crate::Topic;
 
 pub(crate) const BROKERS: [BrokerId; 3] = [BrokerId(0), BrokerId(1), BrokerId(2)];
 const NAME: TopicIdPartition =
@@ -27,6 +40,7 @@ const NAME: TopicIdPartition =
 /// The quorum has a search of its own, so here the metadata is never lost. All settings have their defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Controller {
+    topic: Topic,
     image: MetadataImage,
     /// Follows from the image.
     pub(crate) assignment: Assignment,
@@ -35,14 +49,15 @@ pub(crate) struct Controller {
 }
 
 impl Controller {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(topic: Topic) -> Self {
         let mut image = MetadataImage::default();
         for id in BROKERS {
             image
                 .apply_all(&plan_register_broker(&image, &registration(&image, id)))
                 .expect("a plan fits its image");
         }
-        let mut controller = Self { image, assignment: Assignment::default(), reports: Vec::new() };
+        let mut controller =
+            Self { topic, image, assignment: Assignment::default(), reports: Vec::new() };
         controller.apply(&[
             MetadataRecord::Topic(TopicRecord {
                 id: NAME.topic_id,
@@ -57,6 +72,13 @@ impl Controller {
                 ..PartitionRecord::default()
             }),
         ]);
+        if topic == Topic::Mirror {
+            let TopicIdPartition { topic_id, partition } = NAME;
+            controller.apply(&[
+                MirrorSourceRecord { topic_id, source: Some(MirrorSource::default()) }.into(),
+                MirrorStateRecord { topic_id, partition, state: MirrorState::default() }.into(),
+            ]);
+        }
         controller
     }
 
@@ -145,10 +167,102 @@ impl Controller {
         }
     }
 
-    pub(crate) fn set_pointer(&mut self, log: RemoteLog) {
+    /// The leader has uploaded the record at the end of the pointer.
+    pub(crate) fn on_uploaded(&mut self, end_epoch: LeaderEpoch) {
+        let old = self.assignment.remote;
+        let log = RemoteLog { end: old.end + 1, end_epoch: Some(end_epoch), ..old };
+        let log = match self.topic {
+            Topic::Tiered | Topic::Mirror => log.into_tier(),
+            Topic::BackedUp => log.into_backup(),
+        };
         self.apply(&[
             RemoteLogRecord { topic_id: NAME.topic_id, partition: NAME.partition, log }.into()
         ]);
+    }
+
+    /// Hides the records below `end`.
+    pub(crate) fn trim(&mut self, leader: BrokerId, leader_epoch: LeaderEpoch, end: Offset) {
+        let trim = PartitionTrim { leader_epoch, end, ..PartitionTrim::default() };
+        let edit = HistoryEdit::Trim {
+            actor: Actor::default(),
+            topic_id: NAME.topic_id,
+            partitions: vec![trim],
+            drop_reason: None,
+        };
+        self.submit(AlterHistory { broker: leader, edit });
+    }
+
+    /// Undoes the newest trim.
+    pub(crate) fn undo(&mut self) {
+        let Some(id) = self.trims().next_back() else { return };
+        self.submit(UndoOperation {
+            id,
+            topic_name: None,
+            replaces_topic: false,
+            validate_only: false,
+        });
+    }
+
+    /// Destroys the records of the oldest trim.
+    pub(crate) fn drop_trim(&mut self) {
+        let operations = Vec::from_iter(self.trims().next());
+        let edit = HistoryEdit::Drop { operations, reason: DropReason::Expired };
+        self.submit(AlterHistory { broker: BROKERS[0], edit });
+    }
+
+    pub(crate) fn promote(&mut self) {
+        let edit =
+            MirrorEdit::Promote { topic_ids: vec![NAME.topic_id], promotion: Promotion::Failover };
+        self.submit(AlterMirrors { broker: BROKERS[0], edits: vec![edit] });
+    }
+
+    pub(crate) fn on_mirror_report(
+        &mut self,
+        leader: BrokerId,
+        leader_epoch: LeaderEpoch,
+        report: MirrorReport,
+    ) {
+        let TopicIdPartition { topic_id, partition } = NAME;
+        let edit = MirrorEdit::Report { topic_id, partition, leader_epoch, report };
+        self.submit(AlterMirrors { broker: leader, edits: vec![edit] });
+    }
+
+    /// The operations that hide records, oldest first.
+    fn trims(&self) -> impl DoubleEndedIterator<Item = OperationId> + use<> {
+        let partition = self.image.partition(&NAME).expect("it has a partition");
+        partition.trims.clone().into_iter().map(|trim| trim.operation)
+    }
+
+    /// A rejected change has no records, so its outcome is not needed.
+    fn submit(&mut self, change: impl Change) {
+        let broker = BROKERS[0];
+        let options = QuorumOptions {
+            id: broker,
+            voters: BROKERS.to_vec(),
+            configured_voters: Vec::new(),
+            election_ticks: 10,
+            heartbeat_ticks: 2,
+            seed: 0,
+        };
+        let mut ids: IdSource = Box::new(|| unreachable!("no change creates a topic"));
+        let mut planning = Planning {
+            image: &mut self.image.clone(),
+            records: Vec::new(),
+            reason: String::new(),
+            actor: Actor::default(),
+            undone: None,
+            now: TimestampMs(0),
+            membership: None,
+            settings: &Default::default(),
+            quorum: &Quorum::new(&options, Default::default()),
+            broker,
+            cluster_id: None,
+            ids: &mut ids,
+            reports: &mut LogReports::default(),
+            restarted: &mut Default::default(),
+        };
+        change.plan(&mut planning).expect("the request is within its limits");
+        self.apply(&planning.records);
     }
 
     fn apply(&mut self, records: &[MetadataRecord]) {

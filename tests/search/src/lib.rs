@@ -20,11 +20,24 @@ use self::model::{Event, Model, State};
 /// A partition that is not healthy after this many turns of each broker counts as stuck.
 const ROUNDS_MAX: usize = 60;
 
+/// The kind of topic that has the partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Topic {
+    /// Replicas delete the records that are uploaded.
+    Tiered,
+    /// Uploads go to a backup, and replicas keep all records.
+    BackedUp,
+    /// A tiered topic whose records come from a source, until its promotion.
+    Mirror,
+}
+
 /// How often events may happen after the [`Origin`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
     pub records: u8,
     pub uploads: u8,
+    /// Trims, and the promotion of a mirror. Each trim can also be undone or dropped.
+    pub operations: u8,
     /// Crashes, fenced brokers and lagging followers.
     pub failures: u8,
     /// The promise covers one. Most kinds of damage include a crash.
@@ -48,6 +61,8 @@ pub enum Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Violation {
     RecordLost,
+    /// The cut of a promoted mirror does not separate the records of the source from those of clients.
+    WrongCut,
     NoRecovery,
 }
 
@@ -55,8 +70,8 @@ pub enum Violation {
 ///
 /// # Errors
 /// The first violation. A shortest sequence of events before it is printed.
-pub fn search(origin: Origin, bounds: Bounds) -> Result<usize, Violation> {
-    let mut search = Search::default();
+pub fn search(topic: Topic, origin: Origin, bounds: Bounds) -> Result<usize, Violation> {
+    let mut search = Search::new(topic);
     let first = search.prepare(origin, bounds)?;
     let last_epoch = search.model.partition_epoch(first) + i32::from(bounds.changes);
     let mut parents = FxHashMap::from_iter([(first, first)]);
@@ -88,13 +103,23 @@ pub fn search(origin: Origin, bounds: Bounds) -> Result<usize, Violation> {
     Ok(parents.len())
 }
 
-/// Runs one long history with any number of failures, and one bad disk. Each byte chooses an event.
+/// Runs one long history with any number of failures, and one bad disk. The first byte chooses
+/// the topic, and each further one an event.
 ///
 /// # Errors
 /// The first violation. The events before it are printed.
 pub fn walk(choices: &[u8]) -> Result<(), Violation> {
-    let mut search = Search::default();
-    let bounds = Bounds { records: 20, uploads: 20, failures: 40, bad_disks: 1, changes: 100 };
+    let Some((first, choices)) = choices.split_first() else { return Ok(()) };
+    let topics = [Topic::Tiered, Topic::BackedUp, Topic::Mirror];
+    let mut search = Search::new(topics[usize::from(*first) % topics.len()]);
+    let bounds = Bounds {
+        records: 20,
+        uploads: 20,
+        operations: 4,
+        failures: 40,
+        bad_disks: 1,
+        changes: 100,
+    };
     let mut state = search.prepare(Origin::Healthy, bounds)?;
     let mut path = vec![state];
     // Most events are regular, so that there is progress to lose.
@@ -114,13 +139,16 @@ pub fn walk(choices: &[u8]) -> Result<(), Violation> {
     run().inspect_err(|_| search.print(&path))
 }
 
-#[derive(Default)]
 struct Search {
     model: Model,
     recovering: FxHashSet<State>,
 }
 
 impl Search {
+    fn new(topic: Topic) -> Self {
+        Self { model: Model::new(topic), recovering: FxHashSet::default() }
+    }
+
     fn prepare(&mut self, origin: Origin, bounds: Bounds) -> Result<State, Violation> {
         use Event::{Crash, Fence, Flush, Heartbeat, Produce};
         let turns = |brokers: usize| {

@@ -7,13 +7,12 @@ use std::hash::Hash;
 use std::rc::Rc;
 
 use rustc_hash::FxHashMap;
-use varve_protocol::messages::commit_remote_logs::RemoteLog;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
-use varve_replication::{LogState, MemoryLog, Replica};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, Tiering};
+use varve_replication::{Assignment, LogState, MemoryLog, Replica};
 
 use crate::controller::{BROKERS, Controller};
 use crate::node::{LATE, Node, SOON};
-use crate::{Bounds, Violation};
+use crate::{Bounds, Topic, Violation};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State {
@@ -41,8 +40,15 @@ pub(crate) enum Event {
     UseBucket,
     /// A candidate has waited for `leader.election.wait.ms`.
     Wait,
+    /// The leader of a promoted mirror asks the controller to commit its cut.
+    ReportCut,
     Produce,
     Upload,
+    /// A leader hides all committed records.
+    Trim,
+    Undo,
+    DropTrim,
+    Promote,
     /// It counts as a fault only if the node is running.
     Fence,
     /// A leader finds that followers have lagged for too long.
@@ -60,7 +66,7 @@ pub(crate) enum Event {
 
 impl Event {
     /// What a cluster does by itself.
-    pub(crate) const REGULAR: [Self; 8] = [
+    pub(crate) const REGULAR: [Self; 9] = [
         Self::Heartbeat,
         Self::Fetch,
         Self::Flush,
@@ -69,11 +75,16 @@ impl Event {
         Self::Copy,
         Self::UseBucket,
         Self::Wait,
+        Self::ReportCut,
     ];
-    /// Those that [`Bounds`] limits.
-    pub(crate) const BOUNDED: [Self; 10] = [
+    /// Those that [`Bounds`] limits. An undo and a drop each need a trim.
+    pub(crate) const BOUNDED: [Self; 14] = [
         Self::Produce,
         Self::Upload,
+        Self::Trim,
+        Self::Undo,
+        Self::DropTrim,
+        Self::Promote,
         Self::Fence,
         Self::Lag,
         Self::Crash,
@@ -94,8 +105,8 @@ enum Partner {
     Bucket,
 }
 
-#[derive(Default)]
 pub(crate) struct Model {
+    topic: Topic,
     nodes: Table<Node>,
     controllers: Table<Controller>,
     committed: Table<Vec<LeaderEpoch>>,
@@ -105,10 +116,25 @@ pub(crate) struct Model {
 }
 
 impl Model {
+    pub(crate) fn new(topic: Topic) -> Self {
+        Self {
+            topic,
+            nodes: Table::default(),
+            controllers: Table::default(),
+            committed: Table::default(),
+            steps: FxHashMap::default(),
+            old_copies: [0; 3],
+        }
+    }
+
     pub(crate) fn start(&mut self, remaining: Bounds) -> State {
-        let controller = Controller::new();
+        let controller = Controller::new(self.topic);
+        let tiering = match self.topic {
+            Topic::Tiered | Topic::Mirror => Tiering::Tiered,
+            Topic::BackedUp => Tiering::Off,
+        };
         let nodes = BROKERS.map(|id| {
-            let mut node = Node::start(id, MemoryLog::starting_at(Offset(0)));
+            let mut node = Node::start(id, tiering, MemoryLog::starting_at(Offset(0)));
             node.epoch = Some(controller.epoch_of(id));
             self.nodes.number(node)
         });
@@ -133,6 +159,9 @@ impl Model {
         index: usize,
         event: Event,
     ) -> Option<Result<State, Violation>> {
+        if !is_enabled(event, index, &self.controllers.value(state.controller).assignment) {
+            return None;
+        }
         let node = self.nodes.value(state.nodes[index]);
         if let Some(count) = budget(&mut state.remaining, event, node) {
             *count = count.checked_sub(1)?;
@@ -181,12 +210,12 @@ impl Model {
     }
 
     /// No replica commits another record at a committed offset. Each in-sync replica has flushed
-    /// all committed records, except those that it has deleted after their upload.
+    /// all committed records, except those that are in a tier, or whose trim was dropped.
     fn check(&mut self, mut state: State) -> Result<State, Violation> {
         let assignment = &self.controllers.value(state.controller).assignment;
         for node in state.nodes.map(|number| self.nodes.value(number)) {
             let positions = node.replica.positions();
-            if positions.log_start > assignment.remote.end {
+            if positions.log_start > assignment.remote.served().end {
                 return Err(Violation::RecordLost);
             }
             // A process that has restarted leaves the ISR before it can lead.
@@ -212,10 +241,12 @@ impl Model {
                 }
             }
         }
+        check_cut(assignment, self.committed.value(state.committed))?;
         Ok(state)
     }
 
     /// Whether the partition has a leader, and three readable replicas in sync that have committed everything.
+    /// They have destroyed the records of dropped trims, and a promoted mirror has its cut.
     pub(crate) fn is_healthy(&self, state: State) -> bool {
         let assignment = &self.controllers.value(state.controller).assignment;
         let count = i64::try_from(self.committed.value(state.committed).len())
@@ -225,6 +256,8 @@ impl Model {
             let positions = node.replica.positions();
             positions.high_watermark.0 == count
                 && positions.log_end.0 == count
+                && positions.log_start >= assignment.remote.log_start
+                && node.cut_report().is_none()
                 && node.log.unreadable.is_empty()
                 && node.replica.view().partition_epoch == assignment.partition_epoch
         };
@@ -255,13 +288,43 @@ impl Model {
             )
         });
         format!(
-            "leader {:?}@{} isr {:?} elr {:?} | {}",
+            "leader {:?}@{} isr {:?} elr {:?} bucket {}..{} hidden {} cut {:?} | {}",
             ids(assignment.leader.as_slice()),
             assignment.leader_epoch,
             ids(&assignment.isr),
             ids(&assignment.elr),
+            assignment.remote.log_start,
+            assignment.remote.end,
+            assignment.hidden_end,
+            assignment.mirror.and_then(|mirror| mirror.cut).map(|cut| (cut.epoch, cut.offset)),
             nodes.join(" | ")
         )
+    }
+}
+
+/// The source's records below a cut are committed. Once a record of a client is committed, it is at the cut.
+fn check_cut(assignment: &Assignment, committed: &[LeaderEpoch]) -> Result<(), Violation> {
+    let Some(cut) = assignment.mirror.and_then(|mirror| mirror.cut) else { return Ok(()) };
+    let source_count = committed.partition_point(|epoch| *epoch < cut.epoch);
+    let source_end = Some(Offset(i64::try_from(source_count).expect("there are few records")));
+    let has_client_records = source_count < committed.len();
+    if cut.offset > source_end || (has_client_records && cut.offset != source_end) {
+        return Err(Violation::WrongCut);
+    }
+    Ok(())
+}
+
+/// Whether the metadata allows an event. Those that need no node count as events of the first one.
+fn is_enabled(event: Event, index: usize, assignment: &Assignment) -> bool {
+    match event {
+        Event::Undo | Event::DropTrim => index == 0 && assignment.hidden_end > Offset(0),
+        Event::Promote => {
+            index == 0 && assignment.mirror.is_some_and(|mirror| mirror.cut.is_none())
+        }
+        Event::ReportCut => assignment.mirror.is_some(),
+        // Only the source trims a mirror.
+        Event::Trim => assignment.mirror.is_none_or(|mirror| mirror.cut.is_some()),
+        _ => true,
     }
 }
 
@@ -269,6 +332,7 @@ fn budget<'a>(remaining: &'a mut Bounds, event: Event, node: &Node) -> Option<&'
     match event {
         Event::Produce => Some(&mut remaining.records),
         Event::Upload => Some(&mut remaining.uploads),
+        Event::Trim | Event::Promote => Some(&mut remaining.operations),
         Event::Fence if node.epoch.is_none() => None,
         Event::Fence | Event::Lag | Event::Crash => Some(&mut remaining.failures),
         Event::EmptyDisk
@@ -286,13 +350,15 @@ fn partner(event: Event, node: &Node, has_old_copy: bool) -> Option<Partner> {
     match event {
         Event::Fetch => Some(Partner::Node(index_of(node.following?.0))),
         Event::Copy => Some(Partner::Node(index_of(node.copy_request?.source))),
-        Event::Heartbeat | Event::Fence => Some(Partner::Controller),
+        Event::Heartbeat | Event::Fence | Event::Undo | Event::DropTrim | Event::Promote => {
+            Some(Partner::Controller)
+        }
         Event::Tick => (!node.replica.is_settled()).then_some(Partner::Controller),
         Event::Propose => node.proposal.as_ref().map(|_| Partner::Controller),
         Event::Wait => {
             (!is_leader && node.following.is_none() && !has_old_copy).then_some(Partner::Controller)
         }
-        Event::Upload => is_leader.then_some(Partner::Controller),
+        Event::Upload | Event::Trim | Event::ReportCut => is_leader.then_some(Partner::Controller),
         Event::Lag | Event::Produce => is_leader.then_some(Partner::None),
         Event::UseBucket => Some(Partner::Bucket),
         _ => Some(Partner::None),
@@ -370,8 +436,19 @@ fn run_with_controller(event: Event, node: &mut Node, controller: &mut Controlle
                 && old.end < node.replica.positions().high_watermark
                 && let Some(end_epoch) = node.log.read(old.end).newest_epoch
             {
-                let log = RemoteLog { end: old.end + 1, end_epoch: Some(end_epoch), ..old };
-                controller.set_pointer(log.into_tier());
+                controller.on_uploaded(end_epoch);
+            }
+        }
+        Event::Trim => {
+            let end = node.replica.positions().high_watermark;
+            controller.trim(id, node.replica.view().leader_epoch, end);
+        }
+        Event::Undo => controller.undo(),
+        Event::DropTrim => controller.drop_trim(),
+        Event::Promote => controller.promote(),
+        Event::ReportCut => {
+            if let Some(report) = node.cut_report() {
+                controller.on_mirror_report(id, node.replica.view().leader_epoch, report);
             }
         }
         _ => unreachable!("{event:?} does not concern the controller"),

@@ -1,11 +1,12 @@
 //! A broker with one real [`Replica`]. It keeps each action until an event performs it.
 
+use varve_protocol::mirror::MirrorReport;
 use varve_protocol::vocabulary::{
     Acks, BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset, Tiering,
 };
 use varve_replication::{
     Action, AppendRequest, BucketRequest, Context, Copies, CopyRequest, Durability, Fetched,
-    FollowerPosition, LeaderOffsets, LeaderResponse, LogReport, MemoryLog, PositionCheck,
+    FollowerPosition, LeaderOffsets, LeaderResponse, LogReport, MemoryLog, Mirrored, PositionCheck,
     ProgressReport, Proposal, Replica, ReplicaLog, ReplicaSettings, check_position,
 };
 
@@ -29,12 +30,12 @@ pub(crate) struct Node {
 
 impl Node {
     /// The stored high watermark is as old as it can be.
-    pub(crate) fn start(broker: BrokerId, log: MemoryLog) -> Self {
+    pub(crate) fn start(broker: BrokerId, tiering: Tiering, log: MemoryLog) -> Self {
         let settings = ReplicaSettings {
             broker,
             lag_ms_max: 30_000,
             durability: Durability::Disk,
-            tiering: Tiering::Tiered,
+            tiering,
             is_compacted: false,
         };
         Self {
@@ -56,7 +57,7 @@ impl Node {
     /// Everything that is not flushed is lost.
     pub(crate) fn crash(&mut self) {
         self.log.truncate(self.log.stored.durable_end);
-        *self = Self::start(self.id(), self.log.clone());
+        *self = Self::start(self.id(), self.replica.settings().tiering, self.log.clone());
     }
 
     pub(crate) fn input<T>(
@@ -110,7 +111,8 @@ impl Node {
         })
     }
 
-    /// Appends with `acks=1`, which a leader accepts in more states than `acks=all`.
+    /// Appends with `acks=1`, which a leader accepts in more states than `acks=all`. If the leader
+    /// rejects that, it gets a record from the source, which only a mirror accepts.
     pub(crate) fn produce(&mut self) {
         let request = AppendRequest {
             acks: Acks::Leader,
@@ -122,7 +124,22 @@ impl Node {
         if let Ok(admission) = self.input(|replica, cx| replica.on_append_request(request, cx)) {
             self.log.push(admission.epoch);
             self.input(|replica, cx| replica.on_appended(cx.log.facts().end, cx));
+        } else {
+            let epoch = self.replica.view().leader_epoch;
+            let offset = self.log.stored.end;
+            let batches = MemoryLog::batches(offset, &[epoch]).bytes;
+            let mirrored = Mirrored { epoch, offset, batches };
+            let _ = self.input(|replica, cx| replica.on_mirrored(&mirrored, cx));
         }
+    }
+
+    /// The leader of a promoted mirror reports its cut once its whole log is committed.
+    pub(crate) fn cut_report(&self) -> Option<MirrorReport> {
+        let role = self.replica.view();
+        let positions = self.replica.positions();
+        let is_due =
+            role.mirror?.cut?.offset.is_none() && positions.high_watermark == positions.log_end;
+        is_due.then_some(MirrorReport::Cut { offset: role.own_cut, aborted_count: 0 })
     }
 
     pub(crate) fn flush(&mut self) {
