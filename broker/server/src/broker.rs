@@ -31,6 +31,7 @@ use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
 use crate::budgets::StateBudgets;
 use crate::connections::{ClosedConnection, Connections};
+use crate::controller_client::ControllerClient;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::TransactionCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
@@ -85,6 +86,7 @@ pub struct Broker {
     pub(crate) produce_log_limit: LogRateLimit<ErrorCode>,
     /// Forwards requests to the controller. `None` in a cluster of one broker.
     pub(crate) forwarder: Option<Arc<Forwarder>>,
+    pub(crate) controller: ControllerClient,
     /// `None` in a cluster of one broker.
     pub(crate) relays: Option<Relays>,
     /// Limits what this broker sends to replicas that are not in sync.

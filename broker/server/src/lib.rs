@@ -22,6 +22,7 @@ mod balancing;
 pub mod broker;
 pub mod budgets;
 mod connections;
+mod controller_client;
 pub mod coordinator;
 mod forward;
 mod handlers;

@@ -46,6 +46,7 @@ use super::serving::Serving;
 use crate::broker::Broker;
 use crate::budgets::StateBudgets;
 use crate::connections::Connections;
+use crate::controller_client::ControllerClient;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
 use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
@@ -397,6 +398,7 @@ impl Joined {
         let metrics = Arc::clone(&bound.monitor.metrics);
         let forwarder =
             cluster.membership.as_ref().map(|membership| Arc::clone(&membership.forwarder));
+        let controller = ControllerClient::new(metadata.clone(), forwarder.clone());
         let groups = GroupCoordinator::start(
             config,
             &budgets,
@@ -428,7 +430,7 @@ impl Joined {
             metadata.clone(),
             partitions.clone(),
             groups.clone(),
-            peers.clone(),
+            peers,
             Arc::clone(&metrics),
             Arc::clone(&remote),
         );
@@ -438,7 +440,7 @@ impl Joined {
             metadata.clone(),
             partitions.clone(),
             Arc::clone(&metrics),
-            MarkerSender::new(marker_writer.clone(), peers),
+            MarkerSender::new(marker_writer.clone(), controller.clone()),
         );
         let took_ms = clock::monotonic() - bound.began_at;
         metrics.storage.recovery_ms.set(u64::try_from(took_ms).unwrap_or(0));
@@ -477,6 +479,7 @@ impl Joined {
             budgets,
             relays: forwarder.as_ref().map(|forwarder| Relays::new(forwarder.peers())),
             forwarder,
+            controller,
             throttle: cluster
                 .membership
                 .as_ref()

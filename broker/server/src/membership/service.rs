@@ -52,6 +52,7 @@ use varve_runtime::{Executor, clock};
 use super::incoming::{Header, IncomingRequest, check_sender, later, respond, started};
 use super::{decide, transaction_requests};
 use crate::broker::Broker;
+use crate::controller_client::Edit;
 use crate::forward;
 use crate::handlers::{handle_forwarded, handle_relayed};
 use crate::metadata_log::MetadataHandle;
@@ -207,8 +208,8 @@ impl InternalService {
             ApiKey::BrokerRegistration => self.on_registration(peer, incoming),
             ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
             ApiKey::AlterPartition => self.on_alter_partition(peer, incoming),
-            ApiKey::AlterHistory => self.on_alter_history(peer, incoming),
-            ApiKey::AlterMirrors => self.on_alter_mirrors(peer, incoming),
+            ApiKey::AlterHistory => self.on_edit::<AlterHistoryRequest>(peer, incoming, |_| ()),
+            ApiKey::AlterMirrors => self.on_edit::<AlterMirrorsRequest>(peer, incoming, |_| ()),
             ApiKey::CommitRemoteLogs => self.on_commit_remote_logs(peer, incoming),
             ApiKey::AddPartitionsToTxn
             | ApiKey::WriteTxnMarkers
@@ -592,49 +593,32 @@ impl InternalService {
         }))
     }
 
+    /// `inspect` sees the request before the controller decides it.
+    fn on_edit<R: Edit + 'static>(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+        inspect: impl FnOnce(&R),
+    ) -> Result<Handled, String> {
+        let header = incoming.header;
+        let request: R = incoming.decode()?;
+        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        inspect(&request);
+        Ok(later(
+            async move { respond::<R>(header, &request.decide(&metadata, peer.broker).await) },
+        ))
+    }
+
     fn on_commit_remote_logs(
         &self,
         peer: PeerIdentity,
         incoming: IncomingRequest,
     ) -> Result<Handled, String> {
-        let header = incoming.header;
-        let request: CommitRemoteLogsRequest = incoming.decode()?;
-        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
-        if let Some(broker) = &*self.parts.broker.borrow() {
-            broker.remote.cuts.on_completed(&request.completed);
-        }
-        Ok(later(async move {
-            let response = crate::tiering::decide_commits(&metadata, peer.broker, request).await;
-            respond::<CommitRemoteLogsRequest>(header, &response)
-        }))
-    }
-
-    fn on_alter_history(
-        &self,
-        peer: PeerIdentity,
-        incoming: IncomingRequest,
-    ) -> Result<Handled, String> {
-        let header = incoming.header;
-        let request: AlterHistoryRequest = incoming.decode()?;
-        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
-        Ok(later(async move {
-            let response = crate::undo::decide_edit(&metadata, peer.broker, request.edit).await;
-            respond::<AlterHistoryRequest>(header, &response)
-        }))
-    }
-
-    fn on_alter_mirrors(
-        &self,
-        peer: PeerIdentity,
-        incoming: IncomingRequest,
-    ) -> Result<Handled, String> {
-        let header = incoming.header;
-        let request: AlterMirrorsRequest = incoming.decode()?;
-        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
-        Ok(later(async move {
-            let response = crate::mirroring::decide_edits(&metadata, peer.broker, request).await;
-            respond::<AlterMirrorsRequest>(header, &response)
-        }))
+        self.on_edit(peer, incoming, |request: &CommitRemoteLogsRequest| {
+            if let Some(broker) = &*self.parts.broker.borrow() {
+                broker.remote.cuts.on_completed(&request.completed);
+            }
+        })
     }
 
     fn on_copy_offsets(&self, incoming: IncomingRequest) -> Result<Handled, String> {

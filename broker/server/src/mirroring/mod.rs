@@ -41,7 +41,6 @@ use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
 use varve_runtime::spawn::{self, Thread};
 use varve_runtime::{ThreadKind, clock};
 
-pub(crate) use self::edits::{decide_edits, send_edits};
 pub(crate) use self::offsets::{list_ends, store_copies};
 pub(crate) use self::report::{conditions, describe, write_metrics};
 pub(crate) use self::sources::Sources;

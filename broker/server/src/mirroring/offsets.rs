@@ -515,8 +515,10 @@ impl Peers<'_> {
                     .await
                     .ok(),
             };
-            let Some(response) = response else { break };
-            assert_eq!(response.groups.len(), part.len(), "each group has a result");
+            let Some(response) = response.filter(|response| response.groups.len() == part.len())
+            else {
+                break;
+            };
             results.extend(response.groups);
         }
         results.resize(

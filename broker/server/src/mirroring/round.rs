@@ -20,7 +20,6 @@ use varve_runtime::clock;
 
 use super::follow::Following;
 use super::led::{Led, edit};
-use super::send_edits;
 use crate::tiering::commit_start;
 
 /// The longest wait of a fetch, and so of a partition that joins its group.
@@ -296,7 +295,13 @@ impl<'a> Round<'a> {
         let mut rejection = None;
         if !edits.is_empty() {
             let request = AlterMirrorsRequest { edits, ..Default::default() };
-            rejection = match send_edits(&self.following.broker, request, COMMIT_TIMEOUT).await {
+            rejection = match self
+                .following
+                .broker
+                .controller
+                .edit_mirrors(request, COMMIT_TIMEOUT)
+                .await
+            {
                 Ok(rejections) => rejections.into_iter().flatten().next(),
                 Err(code) => Some(code.to_string()),
             };

@@ -39,7 +39,7 @@ pub(crate) use self::audits::verify;
 pub(crate) use self::backups::{
     accept_empty_bucket, back_up_now, check_bucket, check_usable, list_backups, reclaim_bucket,
 };
-pub(crate) use self::commits::{commit_start, decide_commits};
+pub(crate) use self::commits::commit_start;
 pub(crate) use self::cuts::Cuts;
 pub(crate) use self::erasure::may_have_former_topics;
 pub(crate) use self::error::BackupError;

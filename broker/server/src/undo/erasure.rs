@@ -15,7 +15,7 @@ use varve_runtime::spawn;
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{ErasedRecords, erase_files};
 
-use super::{TICK, send_edit};
+use super::TICK;
 use crate::broker::Broker;
 
 /// How often the shards are asked whether they have erased their journals.
@@ -65,7 +65,7 @@ pub(super) async fn run(broker: &Broker) {
             let edit =
                 HistoryEdit::Erased { rounds: due.iter().map(|erasure| erasure.round).collect() };
             // After an error, the next tick tries again.
-            let _ = send_edit(metadata, broker.forwarder.as_deref(), edit).await;
+            let _ = broker.controller.edit_history(edit).await;
         }
     }
 }
@@ -113,7 +113,7 @@ async fn erase_logs(broker: &Broker, image: &MetadataImage, erasure: &Erasure) -
     if !led.is_empty() {
         let edit = HistoryEdit::LeaderErased { topic_id, partitions: led };
         // After an error, the next tick tries again.
-        let _ = send_edit(&broker.metadata, broker.forwarder.as_deref(), edit).await;
+        let _ = broker.controller.edit_history(edit).await;
     }
     unerased.is_empty() && !is_round_outdated
 }

@@ -1,6 +1,5 @@
 //! The work that operations in the history need while they can be undone.
 //!
-//! - `edits`: asks the controller to store or to drop operations.
 //! - `erasure`: removes purged records from the broker's disk.
 //! - `group_room`: finds the deleted topics whose offsets fill the memory of groups.
 //! - `holdings`: estimates what the broker holds for each operation.
@@ -10,7 +9,6 @@
 //!
 //! `varve_metadata::History` explains what is kept, and the controller decides.
 
-mod edits;
 mod erasure;
 mod group_room;
 mod holdings;
@@ -24,7 +22,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 use varve_controller::ExpireOperations;
 
-pub(crate) use self::edits::{decide_edit, send_edit};
 pub(crate) use self::holdings::kept_bytes;
 pub(crate) use self::offsets::{on_restore_offsets, record_offsets, restore_offsets};
 pub(crate) use self::retention::partition_trim;

@@ -16,7 +16,6 @@ use varve_protocol::messages::{RestoreOffsetsRequest, RestoreOffsetsResponse};
 use varve_protocol::vocabulary::Now;
 use varve_sabotage::{self as sabotage, Sabotage};
 
-use super::send_edit;
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
 use crate::security::Denial;
@@ -56,7 +55,7 @@ async fn store(
     }
     let may_be_consumer = changes.cause == OffsetsCause::Commit;
     let edit = HistoryEdit::ChangeOffsets { actor, changes };
-    let storing = send_edit(metadata, broker.forwarder.as_deref(), edit);
+    let storing = broker.controller.edit_history(edit);
     if !may_be_consumer {
         return storing.await.map_err(|_| ErrorCode::CoordinatorNotAvailable);
     }

@@ -15,7 +15,7 @@ use varve_protocol::vocabulary::{MonotonicMs, Offset, TimestampMs, TopicId};
 use varve_runtime::clock;
 use varve_tier::{RemotePartition, Retention};
 
-use super::{TICK, send_edit};
+use super::TICK;
 use crate::broker::Broker;
 
 /// The last check of a topic.
@@ -82,7 +82,7 @@ async fn hide_expired(
     }
     if !partitions.is_empty() {
         let edit = HistoryEdit::Expire { topic_id: topic.id, limits, partitions };
-        send_edit(metadata, broker.forwarder.as_deref(), edit).await?;
+        broker.controller.edit_history(edit).await?;
     }
     is_complete.then_some(Check { limits, at }).ok_or(ErrorCode::RequestTimedOut)
 }

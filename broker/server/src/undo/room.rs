@@ -15,9 +15,9 @@ use varve_runtime::clock;
 use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::{DiskSpace, Inodes, PROBE_BYTES_MAX};
 
+use super::TICK;
 use super::group_room::choose_for_groups;
 use super::holdings::{Holding, Holdings, live_memory_bytes};
-use super::{TICK, send_edit};
 use crate::broker::Broker;
 use crate::lifecycle::{low_inodes, low_space_bytes};
 
@@ -93,7 +93,7 @@ impl Kept<'_> {
             return false;
         }
         let edit = HistoryEdit::Drop { operations, reason };
-        send_edit(&self.broker.metadata, self.broker.forwarder.as_deref(), edit).await.is_ok()
+        self.broker.controller.edit_history(edit).await.is_ok()
     }
 
     async fn free_disk(&self, operations: Vec<OperationId>) -> bool {

@@ -13,7 +13,6 @@ use tokio::sync::mpsc;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::transactions::MarkerWork;
 use varve_metadata::MetadataImage;
-use varve_net::peers::Peers;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::history::{AdminOperation, DropReason};
@@ -26,12 +25,11 @@ use varve_runtime::spawn::{self, Tasks};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::kind::Transactions;
+use crate::controller_client::ControllerClient;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::coordinator::transactions::marker_writer::{
     MarkerWriter, PartitionName, address_of, find_topic, group_by_topic, until_moved,
 };
-use crate::forward::Forwarder;
-use crate::undo::send_edit;
 
 /// How long another broker may take to write markers. It waits for the in-sync replicas.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -46,13 +44,12 @@ const DELETED_TOPIC_WAIT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct MarkerSender {
     writer: MarkerWriter,
-    /// `None` in a cluster of one broker.
-    peers: Option<Peers>,
+    controller: ControllerClient,
 }
 
 impl MarkerSender {
-    pub(crate) fn new(writer: MarkerWriter, peers: Option<Peers>) -> Self {
-        Self { writer, peers }
+    pub(crate) fn new(writer: MarkerWriter, controller: ControllerClient) -> Self {
+        Self { writer, controller }
     }
 
     /// Returns the partitions that need another attempt.
@@ -98,10 +95,9 @@ impl MarkerSender {
             partitions.iter().filter_map(|(name, _)| find_topic(&image, name)?.deleted_by);
         let operations = Vec::from_iter(deletions.collect::<BTreeSet<_>>());
         if !operations.is_empty() {
-            let forwarder = self.peers.clone().map(|peers| Forwarder::new(peers, metadata.clone()));
             let edit = HistoryEdit::Drop { operations, reason: DropReason::Unavailable };
             // After an error, the next attempt tries again.
-            let _ = send_edit(metadata, forwarder.as_ref(), edit).await;
+            let _ = self.controller.edit_history(edit).await;
         }
     }
 
@@ -111,7 +107,7 @@ impl MarkerSender {
         leader: BrokerId,
         request: &WriteTxnMarkersRequest,
     ) -> Vec<(PartitionName, ErrorCode)> {
-        let Some(peers) = &self.peers else { return Vec::new() };
+        let Some(peers) = self.controller.peers() else { return Vec::new() };
         let markers = match peers.request(leader, request, WRITE_TIMEOUT).await {
             Ok(response) => response.markers,
             Err(error) => {

@@ -25,7 +25,7 @@ use varve_protocol::release::ClusterVersion;
 use crate::broker::Broker;
 use crate::handlers::admin_events::add_events;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::mirroring::{Plan, describe, finding, plan_rules, plan_starts, send_edits, sync_now};
+use crate::mirroring::{Plan, describe, finding, plan_rules, plan_starts, sync_now};
 use crate::security::{AclMode, Denial};
 
 /// Together, these end before a client's default timeout.
@@ -119,12 +119,10 @@ async fn manage(
     if !request.validate_only && !edits.is_empty() {
         let (names, edits): (Vec<_>, _) = edits.into_iter().unzip();
         let before = broker.metadata.image();
-        let sent = send_edits(
-            broker,
-            AlterMirrorsRequest { actor: context.actor(), edits },
-            COMMIT_TIMEOUT,
-        )
-        .await;
+        let sent = broker
+            .controller
+            .edit_mirrors(AlterMirrorsRequest { actor: context.actor(), edits }, COMMIT_TIMEOUT)
+            .await;
         let rejections = sent.map_err(|code| {
             rejected(code, &"the controller has not confirmed the change; repeat it")
         })?;

@@ -38,7 +38,7 @@ use crate::broker::Broker;
 use crate::handlers::admin_events::audit_event;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::tiering::commit_start;
-use crate::undo::{partition_trim, send_edit};
+use crate::undo::partition_trim;
 
 /// Stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
@@ -159,7 +159,7 @@ async fn begin_topic(
         let partitions = partitions.into_values().collect();
         let actor = context.actor();
         let edit = HistoryEdit::Trim { actor, topic_id, partitions, drop_reason: reason.clone() };
-        let sent = send_edit(&broker.metadata, broker.forwarder.as_deref(), edit);
+        let sent = broker.controller.edit_history(edit);
         let result =
             tokio::time::timeout(limit, sent).await.unwrap_or(Err(ErrorCode::RequestTimedOut));
         results.insert((topic_id, reason), result);
