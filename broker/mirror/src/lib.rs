@@ -2,7 +2,7 @@
 //! offsets. docs/internals/mirrors.md explains the design.
 //!
 //! - [`PartitionMirror`] decides what the leader of a partition does next. `batches` converts what
-//!   it has fetched. [`Lag`] and [`Pace`] measure and limit it. [`Awaited`] decides when the offsets of
+//!   it has fetched. [`Lag`] measures it. [`Awaited`] decides when the offsets of
 //!   groups are stored, [`choose_settings`] and [`choose_acls`] what else is copied. These do no I/O.
 //! - [`Source`] sends the requests to the other cluster, and treats its responses as hostile.
 //! - [`inspect`] finds out what would go wrong before a start.
@@ -21,7 +21,6 @@ mod groups;
 mod inspect;
 mod lag;
 mod obstacle;
-mod pace;
 mod partition;
 mod promote;
 mod settings;
@@ -39,7 +38,6 @@ pub use groups::{GroupFilter, GroupOffsets, OtherOffset, compile_pattern};
 pub use inspect::{Inspection, Risk, inspect};
 pub use lag::Lag;
 pub use obstacle::Obstacle;
-pub use pace::Pace;
 pub use partition::{Leader, Local, PartitionMirror, Phase, Step};
 pub use promote::{Note, Promote, PromoteError, Stage};
 pub use settings::{choose_settings, is_compacted};

@@ -18,6 +18,7 @@ pub mod metrics;
 mod os;
 pub mod random;
 pub mod spawn;
+pub mod token_bucket;
 pub mod turns;
 pub mod vitals;
 

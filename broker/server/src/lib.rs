@@ -49,7 +49,6 @@ mod security;
 mod share;
 pub mod start_error;
 mod tiering;
-mod token_bucket;
 mod undo;
 mod volume_load;
 

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
+use varve_runtime::token_bucket::TokenBucket;
 
 /// A waiting request notices a higher rate within this time.
 const WAIT_MS_MAX: u64 = 200;
@@ -13,8 +13,8 @@ const WAIT_MS_MAX: u64 = 200;
 #[derive(Debug)]
 pub struct Rate {
     bytes_per_second: AtomicU64,
-    /// The bytes that were not paid for at that time. Held by the request that is next. It is fair.
-    debt: tokio::sync::Mutex<(u64, MonotonicMs)>,
+    /// Held by the request that is next. It is fair.
+    debt: tokio::sync::Mutex<TokenBucket>,
 }
 
 impl Default for Rate {
@@ -30,17 +30,19 @@ impl Rate {
     }
 
     pub(crate) async fn take(&self, bytes: u64) {
-        let mut state = self.debt.lock().await;
+        let mut debt = self.debt.lock().await;
         loop {
             let rate = self.bytes_per_second.load(Ordering::Relaxed);
-            let now = clock::monotonic();
-            let paid = rate.saturating_mul((now - state.1).max(0).unsigned_abs()) / 1_000;
-            let debt = state.0.saturating_sub(paid);
-            if debt == 0 || rate >= i64::MAX.unsigned_abs() {
-                *state = (bytes, now);
+            if rate >= i64::MAX.unsigned_abs() {
+                *debt = TokenBucket::default();
                 return;
             }
-            let wait_ms = debt.saturating_mul(1_000).div_ceil(rate).min(WAIT_MS_MAX);
+            let now = clock::monotonic();
+            debt.take(0.0, rate as f64, now);
+            if debt.is_full(now) {
+                return debt.take_more(bytes as f64);
+            }
+            let wait_ms = (debt.wait_ms(0.0, now).ceil() as u64).min(WAIT_MS_MAX);
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
     }

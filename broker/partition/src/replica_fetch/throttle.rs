@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::{FOLLOWER_THROTTLE, LEADER_THROTTLE, MOVE_THROTTLE_ENABLE};
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicIdPartition};
+use varve_runtime::token_bucket::TokenBucket;
 
 use super::pace::{AckTimes, Pace};
 
@@ -47,7 +48,7 @@ impl ReplicationThrottle {
         if now - moves.paced_at >= 1_000 {
             moves.pace.on_second(self.ack_times.take_us(), std::mem::take(&mut moves.sent_bytes));
             moves.sizes.retain(|_, (_, seen_at)| *seen_at >= moves.paced_at);
-            moves.bucket.bytes = moves.bucket.bytes.min(0);
+            moves.free_bytes = 0;
             moves.paced_at = now;
         }
     }
@@ -56,7 +57,9 @@ impl ReplicationThrottle {
 /// What all replicas share that are being moved from this leader.
 #[derive(Debug, Default)]
 struct Moves {
-    bucket: Bucket,
+    bucket: TokenBucket,
+    /// The room for new records. It may exceed a burst, and stays until the next tick.
+    free_bytes: i64,
     pace: Pace,
     paced_at: MonotonicMs,
     /// Since `paced_at`.
@@ -69,12 +72,17 @@ impl Moves {
     /// New records are free, so that a replica catches up however fast its log grows.
     fn room(&mut self, replica: (TopicIdPartition, BrokerId), size: u64, now: MonotonicMs) -> i64 {
         let before = self.sizes.insert(replica, (size, now)).map_or(size, |(size, _)| size);
-        let grown = i64::try_from(size.saturating_sub(before)).unwrap_or(i64::MAX);
-        // The room for new records may exceed a burst, and stays until the next tick.
-        let unspent = self.bucket.bytes;
-        let filled = self.bucket.fill(self.pace.rate, MOVE_BURST_MS, now);
-        self.bucket.bytes = filled.max(unspent).saturating_add(grown);
-        self.bucket.bytes
+        let rest = self.bucket.put_back(size.saturating_sub(before) as f64);
+        self.free_bytes = self.free_bytes.saturating_add(rest as i64);
+        room_in(&mut self.bucket, self.pace.rate, MOVE_BURST_MS, now)
+            .saturating_add(self.free_bytes)
+    }
+
+    fn spend(&mut self, bytes: i64) {
+        let free_bytes = bytes.min(self.free_bytes);
+        self.free_bytes -= free_bytes;
+        self.bucket.take_more((bytes - free_bytes) as f64);
+        self.sent_bytes += bytes;
     }
 }
 
@@ -88,32 +96,16 @@ struct Rates {
 
 #[derive(Debug, Default)]
 struct Buckets {
-    leader: Bucket,
+    leader: TokenBucket,
     /// Bounded by the registered brokers.
-    followers: BTreeMap<BrokerId, Bucket>,
+    followers: BTreeMap<BrokerId, TokenBucket>,
     moves: Moves,
 }
 
-/// The bytes that may be sent now. Negative after a large batch.
-#[derive(Debug, Default, Clone, Copy)]
-struct Bucket {
-    bytes: i64,
-    filled_at: MonotonicMs,
-}
-
-impl Bucket {
-    /// It fills up to the bytes of `burst_ms`.
-    fn fill(&mut self, rate: i64, burst_ms: i64, now: MonotonicMs) -> i64 {
-        let passed_ms = (now - self.filled_at).clamp(0, 60_000);
-        let gained = rate.saturating_mul(passed_ms) / 1_000;
-        // If less than one byte was gained, the elapsed time counts for the next call.
-        if gained > 0 || passed_ms == 60_000 {
-            self.filled_at = now;
-            let full = rate.saturating_mul(burst_ms) / 1_000;
-            self.bytes = self.bytes.saturating_add(gained).min(full);
-        }
-        self.bytes
-    }
+/// The bytes that may be sent now, if a burst has those of `burst_ms`. Negative after a large batch.
+fn room_in(bucket: &mut TokenBucket, rate: i64, burst_ms: i64, now: MonotonicMs) -> i64 {
+    bucket.take(0.0, rate as f64, now);
+    bucket.room((rate.saturating_mul(burst_ms) / 1_000) as f64, now) as i64
 }
 
 #[derive(Debug)]
@@ -155,10 +147,10 @@ impl FetchLimits {
         let rates = Some(self.rates(tp)).filter(|rates| *rates != Rates::default())?;
         let mut buckets = self.throttle.buckets.lock();
         let now = now();
-        let of_leader = rates.leader.map(|rate| buckets.leader.fill(rate, 1_000, now));
-        let of_follower = rates
-            .follower
-            .map(|rate| buckets.followers.entry(self.follower).or_default().fill(rate, 1_000, now));
+        let of_leader = rates.leader.map(|rate| room_in(&mut buckets.leader, rate, 1_000, now));
+        let of_follower = rates.follower.map(|rate| {
+            room_in(buckets.followers.entry(self.follower).or_default(), rate, 1_000, now)
+        });
         let of_moves =
             rates.is_paced.then(|| buckets.moves.room((*tp, self.follower), log_bytes(), now));
         let least = [of_leader, of_follower, of_moves].into_iter().flatten().min()?;
@@ -170,16 +162,15 @@ impl FetchLimits {
         let rates = self.rates(tp);
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         let Buckets { leader, followers, moves } = &mut *self.throttle.buckets.lock();
-        moves.sent_bytes += if rates.is_paced { bytes } else { 0 };
-        let spent = [
-            rates.leader.map(|_| leader),
-            rates.follower.map(|_| followers.entry(self.follower).or_default()),
-            rates.is_paced.then_some(&mut moves.bucket),
-        ];
-        spent
-            .into_iter()
-            .flatten()
-            .for_each(|bucket| bucket.bytes = bucket.bytes.saturating_sub(bytes));
+        if rates.leader.is_some() {
+            leader.take_more(bytes as f64);
+        }
+        if rates.follower.is_some() {
+            followers.entry(self.follower).or_default().take_more(bytes as f64);
+        }
+        if rates.is_paced {
+            moves.spend(bytes);
+        }
     }
 
     fn rates(&self, tp: &TopicIdPartition) -> Rates {

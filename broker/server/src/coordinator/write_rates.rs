@@ -12,9 +12,9 @@ use varve_metadata::MetadataImage;
 use varve_protocol::acl::USER_PREFIX;
 use varve_protocol::quota::{QuotaEntity, QuotaKey};
 use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
+use varve_runtime::token_bucket::TokenBucket;
 
 use super::write_debt::{QueuedWrite, WriteDebt};
-use crate::token_bucket::TokenBucket;
 
 /// The bytes a second for one owner on one broker. That is about 200,000 committed offsets. Kafka has no limit.
 const WRITE_RATE_MAX: f64 = (32 << 20) as f64;

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use varve_mirror::{Failure, Pace, Source};
+use varve_mirror::{Failure, Source};
 use varve_protocol::vocabulary::{MonotonicMs, TopicId};
 use varve_runtime::clock;
+use varve_runtime::token_bucket::TokenBucket;
 
 use super::SCAN_INTERVAL;
 use super::cuts::finish_promotions;
@@ -23,6 +24,8 @@ use crate::broker::Broker;
 
 /// How often the file of the source is read.
 const FILE_CHECK_INTERVAL_MS: i64 = 5_000;
+/// A topic with a rate limit can make up for a pause of this length, such as a round trip.
+const BURST_SECONDS: f64 = 0.5;
 
 /// What the rounds of one source share.
 pub(super) struct Following {
@@ -46,7 +49,18 @@ struct SourceClient {
 pub(super) struct LedTopic {
     /// The part of the topic's limit for the partitions that this broker leads. 0 is no limit.
     pub(super) bytes_per_second: u64,
-    pub(super) pace: Pace,
+    /// The size of a response is known only afterwards, so the next fetch pays for it.
+    pub(super) fetched: TokenBucket,
+}
+
+impl LedTopic {
+    /// How long the rate limit delays the next fetch.
+    pub(super) fn wait_ms(&self, now: MonotonicMs) -> i64 {
+        if self.fetched.is_full(now) {
+            return 0;
+        }
+        self.fetched.wait_ms(self.bytes_per_second as f64 * BURST_SECONDS, now) as i64
+    }
 }
 
 /// Runs until it is dropped.

@@ -253,8 +253,8 @@ impl<'a> Round<'a> {
             let topic = topics.get(&led.handle.partition().topic_id).copied().unwrap_or_default();
             if led.handle.high_watermark() < led.awaited_end {
                 wait_ms = wait_ms.min(now - led.appended_at);
-            } else if topic.pace.next_fetch_at() > now {
-                wait_ms = wait_ms.min(topic.pace.next_fetch_at() - now);
+            } else if topic.wait_ms(now) > 0 {
+                wait_ms = wait_ms.min(topic.wait_ms(now));
             } else {
                 if topic.bytes_per_second > 0 {
                     let bytes = usize::try_from(topic.bytes_per_second / PACED_FETCH_DIVISOR);
@@ -373,7 +373,8 @@ impl Following {
         if let Some(topic) =
             self.topics.lock().get_mut(&name.topic_id).filter(|topic| topic.bytes_per_second > 0)
         {
-            topic.pace.on_fetched(data.records.len(), topic.bytes_per_second, clock::monotonic());
+            let rate = topic.bytes_per_second as f64;
+            topic.fetched.take(data.records.len() as f64, rate, clock::monotonic());
         }
         if data.records.is_empty() || !matches!(led.mirror().phase(), Phase::Comparing(_)) {
             return None;

@@ -7,8 +7,7 @@ use parking_lot::Mutex;
 use varve_metadata::SecurityImage;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::vocabulary::MonotonicMs;
-
-use crate::token_bucket::TokenBucket;
+use varve_runtime::token_bucket::TokenBucket;
 
 /// After a pause, a client may use its quota of this many seconds at once. Kafka's 11 windows of a
 /// second behave alike.
