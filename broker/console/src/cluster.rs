@@ -8,10 +8,10 @@ use varve_client::acl::{Operation, Resource};
 use varve_client::activity::BrokerActivity;
 use varve_client::quota::QuotaKey;
 use varve_client::{Quota, TopicPartition};
+use varve_controller::overview::{BrokerOverview, PartitionOverview};
 use varve_inspect::ask_each;
 use varve_inspect::timestamp::readable;
 use varve_inspect::units::{count, size, span};
-use varve_server::overview::{BrokerOverview, PartitionOverview};
 
 use crate::content::visible;
 use crate::listing::Listing;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use axum::Extension;
 use maud::{Html, html};
 use varve_client::activity::ActivitySample;
+use varve_controller::overview::{BrokerOverview, BrokerStatus};
 use varve_inspect::units::{count, latency, plural, size};
 use varve_inspect::{Facts, why_slow};
-use varve_server::overview::{BrokerOverview, BrokerStatus};
 
 use crate::chart::{Chart, Points};
 use crate::events;

@@ -7,6 +7,7 @@
 //! - `liveness`: which brokers are alive. `diagnosis`: which of them are sick. `ejections`: when
 //!   those lose their partitions.
 //! - [`balancer`]: where replicas, leaders and votes should be. `loads`: its measurements.
+//! - [`overview`]: whether the cluster is healthy, and which broker may stop.
 //! - `history`: which operations can be undone.
 //! - `reports`: the logs that replicas have reported for elections.
 //! - `voters`: changes of the metadata quorum.
@@ -23,6 +24,7 @@ mod ejections;
 mod history;
 mod liveness;
 mod loads;
+pub mod overview;
 mod placement;
 pub mod plan;
 mod planning;

@@ -8,7 +8,7 @@ use varve_client::activity::{Incident, IncidentKind};
 use varve_client::condition::{BrokerFault, Condition, SetupRisk};
 use varve_client::quota::QuotaKey;
 use varve_client::{AuditOutcome, DescribedDenial, FaultyBroker, Subject};
-use varve_server::overview::BrokerOverview;
+use varve_controller::overview::BrokerOverview;
 
 use crate::facts::{Facts, RECENT_MS};
 use crate::finding::{Finding, quote, some_of};

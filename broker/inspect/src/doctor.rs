@@ -6,7 +6,7 @@ use std::time::Duration;
 use varve_client::Admin;
 use varve_client::activity::{BrokerActivity, IncidentKind};
 use varve_client::condition::Condition;
-use varve_server::overview::{PartitionOverview, Warning};
+use varve_controller::overview::{PartitionOverview, Warning};
 
 use crate::bucket::test_bucket;
 use crate::facts::{Facts, ask_each};

@@ -10,7 +10,7 @@ use varve_client::{
     Admin, AdminError, ClusterDescription, ClusterEvent, DescribedDenial, ErrorCode, Subject,
     Transition,
 };
-use varve_server::overview::ClusterOverview;
+use varve_controller::overview::ClusterOverview;
 
 use crate::gather::{Gathered, gather};
 

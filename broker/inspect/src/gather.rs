@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use varve_client::condition::{BrokerFault, Condition};
 use varve_client::{Admin, AdminError, ClusterDescription, ConfigEntry, Reassignment};
+use varve_controller::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 use varve_metadata::BrokerIntent;
 use varve_metadata::topic_config::MAINTENANCE;
-use varve_server::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 
 /// Timeout for responses of the brokers and of the controller. The requests run in parallel.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);

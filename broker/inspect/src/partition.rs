@@ -10,8 +10,8 @@ use varve_client::{
     Admin, Client, ErrorCode, IsolationLevel, OffsetSpec, Subject, Text, TopicPartition,
     TransactionDescription, Transition,
 };
+use varve_controller::overview::{PartitionOverview, PartitionState};
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
-use varve_server::overview::{PartitionOverview, PartitionState};
 
 use crate::bucket::bucket_causes;
 use crate::facts::{Facts, RECENT_MS};

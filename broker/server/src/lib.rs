@@ -36,7 +36,6 @@ pub mod lifecycle;
 mod membership;
 pub mod metadata_log;
 mod mirroring;
-pub mod overview;
 mod pattern;
 mod ports;
 mod re2;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::json;
 use varve_client::{Admin, ConfigChange, ConfigResource, PlacementChange};
+use varve_controller::overview::PartitionOverview;
 use varve_inspect::gather::{Gathered, gather};
 use varve_metadata::topic_config::MAINTENANCE;
-use varve_server::overview::PartitionOverview;
 
 use super::health::{complete_overview, unknown_broker};
 use crate::confirmation::{ConfirmArgs, Confirmation, Risk};

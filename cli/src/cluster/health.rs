@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::json;
 use varve_client::{Admin, Client, ConnectError, FaultyBroker, QuorumMember};
+use varve_controller::overview::{ClusterHealth, ClusterOverview, STOP_PERMIT_MS};
 use varve_inspect::gather::{RESPONSE_TIMEOUT, describe_brokers, gather};
 use varve_inspect::units::span;
-use varve_server::overview::{ClusterHealth, ClusterOverview, STOP_PERMIT_MS};
 
 use super::voters::{self, VoterCommand};
 use crate::connection::{ConnectionArgs, connect_failed};

@@ -5,8 +5,8 @@ use varve_client::{
     Admin, AdminError, ElectionType, ErrorCode, PartitionDescription, PlacementChange,
     TopicPartition,
 };
+use varve_controller::overview::{PartitionOverview, PartitionState};
 use varve_inspect::gather::gather;
-use varve_server::overview::{PartitionOverview, PartitionState};
 
 use super::health::unknown_broker;
 use crate::confirmation::{ConfirmArgs, Confirmation, Risk};

@@ -8,6 +8,9 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
+use varve_controller::overview::{
+    BrokerOverview, ClusterOverview, PartitionOverview, PartitionState,
+};
 use varve_protocol::acl::Resource;
 use varve_protocol::condition::{BrokerFault, Condition};
 use varve_runtime::spawn;
@@ -15,7 +18,6 @@ use varve_runtime::spawn;
 use super::access::Viewer;
 use super::monitored_broker::{BrokerState, MonitoredBroker};
 use super::response::json_response;
-use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, PartitionState};
 
 /// Stands for the name of a topic that the client may not describe. No topic has it.
 const HIDDEN: &str = "(hidden)";

@@ -10,6 +10,7 @@ use std::time::Instant;
 use tokio::io::DuplexStream;
 use varve_budget::Owner;
 use varve_config::KAFKA_LISTENER;
+use varve_controller::overview::ClusterOverview;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::scram::Credential;
 use varve_runtime::clock;
@@ -19,7 +20,6 @@ use super::cluster::overview_with_reports;
 use super::monitored_broker::MonitoredBroker;
 use super::tunnel;
 use crate::broker::Broker;
-use crate::overview::ClusterOverview;
 use crate::security::{AuthPolicy, CONSOLE_LISTENER, Caller, Gate, Principal, Proof};
 
 /// The broker, for one request to the console.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use varve_controller::overview::{BrokerStatus, ClusterOverview, PartitionState};
 use varve_protocol::vocabulary::Offset;
 use varve_runtime::metrics::{Exposition, Kind};
 use varve_runtime::vitals::{DiskState, SpaceLevel};
 
 use super::Detail;
-use crate::overview::{BrokerStatus, ClusterOverview, PartitionState};
 
 /// The state of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

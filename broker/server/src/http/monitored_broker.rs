@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use varve_controller::overview::{BrokerOverview, ClusterOverview};
 use varve_partition::shard::FollowerLag;
 use varve_protocol::condition::Condition;
 use varve_protocol::vocabulary::MonotonicMs;
@@ -13,7 +14,6 @@ use varve_runtime::vitals::Vitals;
 use super::access::{Rejection, Viewer, Visitor};
 use super::health::Health;
 use crate::broker::Broker;
-use crate::overview::{BrokerOverview, ClusterOverview};
 
 /// Which metrics a scrape requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

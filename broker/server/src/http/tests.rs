@@ -5,6 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use varve_controller::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 use varve_partition::shard::FollowerLag;
 use varve_protocol::condition::Condition;
 use varve_protocol::vocabulary::MonotonicMs;
@@ -13,7 +14,6 @@ use varve_runtime::metrics::{Exposition, Kind, Metrics};
 use varve_runtime::vitals::Vitals;
 
 use super::*;
-use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 
 #[derive(Default)]
 struct Node {

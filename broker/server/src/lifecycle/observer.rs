@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use axum::http::StatusCode;
+use varve_controller::overview::{BrokerOverview, ClusterOverview};
 use varve_partition::shard::FollowerLag;
 use varve_protocol::condition::Condition;
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicIdPartition};
@@ -16,7 +17,6 @@ use crate::http::{
     self, Detail, FollowerGauge, Gauges, Health, MonitoredBroker, PartitionGauges, Rejection,
     Viewer, Visitor,
 };
-use crate::overview::{BrokerOverview, ClusterOverview};
 use crate::security::AclMode;
 
 /// The data source of the HTTP port. `broker` is set at the end of the start.

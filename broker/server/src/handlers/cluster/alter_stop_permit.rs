@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_controller::overview::ClusterOverview;
 use varve_controller::{ChangeError, SetStopPermit};
 use varve_metadata::StopPermit;
 use varve_protocol::error_code::ErrorCode;
@@ -13,7 +14,6 @@ use varve_runtime::clock;
 use crate::balancing::with_situation;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::overview::ClusterOverview;
 
 impl Handler for AlterStopPermitRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

@@ -7,12 +7,12 @@ mod health;
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-pub use varve_controller::balancer::STOP_PERMIT_MS;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerIntent, MetadataImage};
 use varve_protocol::condition::{BrokerFault, BucketActivity, Condition};
 
 pub use self::health::{Problem, Warning};
+pub use crate::balancer::STOP_PERMIT_MS;
 
 /// The unavailable topics of one broker that get their own warning. The health names all partitions.
 const UNAVAILABLE_WARNINGS_MAX: usize = 10;
