@@ -245,20 +245,6 @@ impl Store {
         }
     }
 
-    /// The number of the first backup after the loss of the newest one. Lost backups may return, and must not be the
-    /// newest ones then. A full set of backups precedes the next collection.
-    #[must_use]
-    pub fn number_after_loss(&self, bucket: &BucketRecord) -> u64 {
-        // A controller may have written one more, and failed before it has committed that number.
-        (bucket.newest_backup + 1).next_multiple_of(self.limits.backups_kept as u64) + 1
-    }
-
-    /// Whether backups expire after the one with this number, and garbage is collected.
-    #[must_use]
-    pub fn collects_after(&self, number: u64) -> bool {
-        number.is_multiple_of(self.limits.backups_kept as u64)
-    }
-
     async fn create(&self, backup: &Backup) -> Result<(), RemoteError> {
         self.put(&backup_path(backup.number), vec![backup.seal()], PutMode::Create).await
     }
@@ -271,7 +257,7 @@ impl Store {
         let mut numbers = retry(|| self.backup_numbers()).await?;
         let newest = *numbers.last().ok_or(ChoiceError::NoBackup)?;
         if let Some(collected) =
-            numbers.iter().copied().rfind(|number| self.collects_after(*number))
+            numbers.iter().copied().rfind(|number| collects_after(*number, self.limits.backups_kept as u64))
         {
             numbers.retain(|number| *number >= self.oldest_kept(collected));
         }
@@ -539,6 +525,11 @@ impl Store {
         }
         Ok(all)
     }
+}
+
+/// Whether backups expire after the one with this number, and garbage is collected.
+pub(crate) fn collects_after(number: u64, backups_kept: u64) -> bool {
+    number.is_multiple_of(backups_kept)
 }
 
 /// What decides about the garbage of one partition.

@@ -153,12 +153,12 @@ impl Store {
 
     async fn first_segment(&self, at: &RemotePartition) -> Result<Option<Extent>, RemoteError> {
         match at.log.has_records() {
-            true => Ok(Some(retry(|| self.segments_from(at, at.log.log_start)).await?[0])),
+            true => Ok(retry(|| self.segments_from(at, at.log.log_start)).await?.first().copied()),
             false => Ok(None),
         }
     }
 
-    /// A missing segment has no records. One with a corrupt first batch may have any.
+    /// A segment that is missing while the bucket has backups has no records. One with a corrupt first batch may have any.
     async fn has_records_before(
         &self,
         name: &TopicIdPartition,
@@ -184,7 +184,11 @@ impl Store {
         };
         let checked = || async {
             match check().await {
-                Err(error) if error.is_damage() => Ok(!error.is(&BucketError::NotFound)),
+                // A missing mount has no objects either.
+                Err(error) if error.is(&BucketError::NotFound) => {
+                    self.check_not_empty().await.map(|()| false).map_err(|_| error)
+                }
+                Err(error) if error.is_damage() => Ok(true),
                 checked => checked,
             }
         };

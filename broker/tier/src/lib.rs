@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Objects never change. An object counts only once the controller has committed a pointer that leads
-//! to it. This crate knows neither replicas nor the controller: the broker decides when it runs.
+//! to it. This crate knows neither replicas nor the controller: the jobs of the broker run it.
 //! docs/internals/tiering.md has the reasons, and FORMAT.md the bytes.
 //!
 //! Each module uses only those above it.
@@ -22,6 +22,7 @@
 //! | `blocks`, `reader` | the cache of blocks, and reads by offset, time and epoch |
 //! | `backups` | who owns the bucket, and which objects are garbage or missing |
 //! | `erasure` | removes purged records from objects and backups |
+//! | `policy`, `schedule` | what a leader uploads, and what the controller does next; without I/O |
 #![forbid(unsafe_code)]
 
 pub mod backups;
@@ -31,8 +32,10 @@ mod cloud;
 mod download;
 pub mod erasure;
 mod format;
+pub mod policy;
 mod rate;
 mod reader;
+pub mod schedule;
 mod store;
 mod upload;
 
