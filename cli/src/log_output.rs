@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde_json::Value;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_metadata::MetadataImage;
-use varve_server::metadata_log::MetadataHandle;
 
 use crate::spawn;
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::balancer::{Actions, Balancer, Situation, VoterStep};
 use varve_controller::{Loads, RemoveBroker, SetStopPermit, StartMoves, VoterChange};
 use varve_protocol::vocabulary::DirectoryId;
 use varve_runtime::{clock, spawn};
 
 use crate::broker::Broker;
-use crate::metadata_log::MetadataHandle;
 
 /// The pause between two plans.
 const TICK: Duration = Duration::from_secs(1);

@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use varve_cluster::controller_client::ControllerClient;
+use varve_cluster::forward::Forwarder;
+use varve_cluster::lease::Lease;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_config::BrokerConfig;
 use varve_controller::disk_fault;
 use varve_coordinator::transactions::partition_of;
@@ -31,17 +35,13 @@ use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
 use crate::budgets::StateBudgets;
 use crate::connections::{ClosedConnection, Connections};
-use crate::controller_client::ControllerClient;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::TransactionCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
 use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
-use crate::forward::Forwarder;
 use crate::health_samples::HealthSamples;
 use crate::history::History;
 use crate::lag::LagMeter;
-use crate::lease::Lease;
-use crate::metadata_log::MetadataHandle;
 use crate::mirroring::Mirrors;
 use crate::relay_links::Relays;
 use crate::remote::RemoteStorage;

@@ -22,19 +22,15 @@ mod balancing;
 pub mod broker;
 pub mod budgets;
 mod connections;
-mod controller_client;
 pub mod coordinator;
-mod forward;
 mod handlers;
 mod health_samples;
 mod history;
 pub mod http;
 mod incidents;
 mod lag;
-mod lease;
 pub mod lifecycle;
 mod membership;
-pub mod metadata_log;
 mod mirroring;
 mod pattern;
 mod ports;
@@ -63,5 +59,5 @@ pub mod data_dir {
         dump_records, inspect, is_in_use, list_set_aside, mark_restored,
     };
 
-    pub use crate::metadata_log::METADATA_DIRECTORY;
+    pub use varve_cluster::metadata_log::METADATA_DIRECTORY;
 }

@@ -3,13 +3,13 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::endpoint;
 use varve_config::{BrokerConfig, KafkaListenerConfig};
 use varve_metadata::Endpoint;
 use varve_net::listener::{Listener, QuicError, Tls};
 use varve_net::peers::{INTERNAL_LISTENER, PeerTransport, QUIC_STREAMS_MAX};
 use varve_runtime::{Acceptor, with_environment};
 
-use crate::metadata_log::endpoint;
 use crate::start_error::StartError;
 
 /// Attempts to find a port that is free for both TCP and UDP, if the configured port is 0.

@@ -7,6 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use varve_cluster::metadata_log::store::{
+    InspectedLog, QuorumLog, SNAPSHOT_ENTRY_BYTES_MIN, inspect_log, set_log_aside,
+};
+use varve_cluster::metadata_log::{AppendError, LogOwner, MetadataStore, OpenError, StoreOptions};
 use varve_controller::plan::{Label, SurvivingLog, plan_recovery};
 pub use varve_controller::plan::{Loss, RecoveredPartition, RecoveryPlan, Survivor};
 use varve_metadata::events::list;
@@ -20,10 +24,6 @@ use varve_replication::quorum::{Membership, Persist, QuorumSnapshot, RecoveredQu
 use varve_storage::{CheckProgress, Disk, check};
 
 use crate::lifecycle::labels::{load_label, save_label};
-use crate::metadata_log::store::{
-    InspectedLog, QuorumLog, SNAPSHOT_ENTRY_BYTES_MIN, inspect_log, set_log_aside,
-};
-use crate::metadata_log::{AppendError, LogOwner, MetadataStore, OpenError, StoreOptions};
 
 /// The first bytes of a scan in a file.
 const SCAN_MAGIC: &[u8] = b"VRVSCAN0";

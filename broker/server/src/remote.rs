@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::REMOTE_URL;
 use varve_partition::consumer_fetch::read::ReadTurns;
@@ -22,7 +23,6 @@ use varve_runtime::spawn::Thread;
 use varve_runtime::{ThreadKind, clock, with_environment};
 use varve_tier::{Bucket, RemoteReader, Store, TierLimits, TierMetrics, open_bucket};
 
-use crate::metadata_log::MetadataHandle;
 use crate::tiering::{Cuts, TopicRestores, UploadTurns};
 
 /// How long the failure to open a bucket is remembered.

@@ -3,14 +3,13 @@
 use std::net::SocketAddr;
 
 use thiserror::Error;
+use varve_cluster::metadata_log::{OpenError, ReconcileError};
 use varve_config::MissingFile;
 use varve_controller::ChangeError;
 use varve_metadata::topic_config::IgnoredSetting;
 use varve_net::listener;
 use varve_partition::shard::ShardError;
 use varve_storage::{DataDirError, EntryLogError};
-
-use crate::metadata_log::{OpenError, ReconcileError};
 
 /// Why a broker cannot start.
 #[derive(Debug, Error)]

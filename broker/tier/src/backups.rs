@@ -256,8 +256,10 @@ impl Store {
     pub async fn kept_backups(&self) -> Result<RangeInclusive<u64>, ChoiceError> {
         let mut numbers = retry(|| self.backup_numbers()).await?;
         let newest = *numbers.last().ok_or(ChoiceError::NoBackup)?;
-        if let Some(collected) =
-            numbers.iter().copied().rfind(|number| collects_after(*number, self.limits.backups_kept as u64))
+        if let Some(collected) = numbers
+            .iter()
+            .copied()
+            .rfind(|number| collects_after(*number, self.limits.backups_kept as u64))
         {
             numbers.retain(|number| *number >= self.oldest_kept(collected));
         }

@@ -130,7 +130,9 @@ impl LogFacts {
         log.is_backup()
             && log.has_records()
             && self.log_start < log.end
-            && (self.log_end < log.end || log.is_abandoned() || self.epoch_at_pointer != log.end_epoch)
+            && (self.log_end < log.end
+                || log.is_abandoned()
+                || self.epoch_at_pointer != log.end_epoch)
     }
 
     /// Whether tiering has been turned on, and can continue the backup without another upload.
@@ -230,7 +232,8 @@ impl UploadState {
         let log = &at.log;
         let is_outdated =
             facts.has_diverged() || (!log.lost().is_empty() && facts.must_replace(rules));
-        let is_complete = facts.log_start >= request.end || (log.end >= request.end && !is_outdated);
+        let is_complete =
+            facts.log_start >= request.end || (log.end >= request.end && !is_outdated);
         (self.reported < number && is_complete).then_some(CompletedUpload {
             topic_id: at.name.topic_id,
             partition: at.name.partition,

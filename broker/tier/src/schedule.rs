@@ -102,7 +102,10 @@ pub enum Audited {
 pub enum GarbageStep {
     /// Let the backups before this one expire, and find the rule for each partition. If `listed` is
     /// `None`, list the partitions first.
-    Plan { number: u64, listed: Option<BTreeSet<TopicIdPartition>> },
+    Plan {
+        number: u64,
+        listed: Option<BTreeSet<TopicIdPartition>>,
+    },
     Delete(Vec<Collection>),
 }
 
@@ -303,8 +306,8 @@ impl Schedule {
     /// Starts a cut if one is due and none runs. Returns whether it has.
     pub fn begin_cut(&mut self, facts: &Facts<'_>, now: MonotonicMs) -> bool {
         let last = &facts.bucket.cut;
-        let is_sufficient =
-            self.wanted_cut <= last.number && facts.is_within(facts.upload_interval_ms, last.began_at);
+        let is_sufficient = self.wanted_cut <= last.number
+            && facts.is_within(facts.upload_interval_ms, last.began_at);
         if self.cut.is_some() || is_sufficient || !facts.is_usable() {
             return false;
         }
@@ -390,7 +393,8 @@ impl Schedule {
             if done == Some(sequence) {
                 return None;
             }
-            let has_begun = |period: u64| done.is_some_and(|done| done / period < sequence / period);
+            let has_begun =
+                |period: u64| done.is_some_and(|done| done / period < sequence / period);
             if has_begun(self.backups_kept * FULL_EVERY) {
                 self.want_audit();
             }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use varve_cluster::metadata_log::store::{AppendError, QuorumLog};
 use varve_protocol::vocabulary::BrokerId;
 use varve_replication::quorum::{HardState, LogEntry, Persist, QuorumSnapshot, RecoveredQuorum};
-use varve_server::metadata_log::store::{AppendError, QuorumLog};
 
 /// How many entries before the last snapshot of this member are recorded. That is enough even if
 /// several snapshots in a row are skipped because the disk is full.

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use varve_cluster::metadata_log::store::QuorumLog;
+use varve_cluster::metadata_log::{MetadataHandle, MetadataObserver};
 use varve_metadata::MetadataImage;
 use varve_partition::shard::{Replicas, RoleView, ShardObserver};
 use varve_protocol::vocabulary::{
@@ -13,8 +15,6 @@ use varve_protocol::vocabulary::{
 use varve_replication::quorum::{QuorumStatus, RecoveredQuorum};
 use varve_replication::{InSyncReplicas, Positions};
 use varve_server::broker::Broker;
-use varve_server::metadata_log::store::QuorumLog;
-use varve_server::metadata_log::{MetadataHandle, MetadataObserver};
 use varve_storage::{AnyDisk, Doubt, LogReader, RecoveryReport};
 
 use crate::durable_log::{DurableLogState, RecordingLog};

@@ -3,12 +3,12 @@
 use std::fmt;
 
 use varve_budget::Budget;
+use varve_cluster::metadata_log::InternalTopic;
 use varve_coordinator::StateMachine;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::PartitionIndex;
 
 use super::load::LoadError;
-use crate::metadata_log::InternalTopic;
 
 /// One kind of coordinator, such as those of consumer groups: its topic, its state machine, and its
 /// logs and metrics.

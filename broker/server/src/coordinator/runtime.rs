@@ -13,6 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Semaphore, broadcast};
 use varve_budget::Owner;
+use varve_cluster::metadata_log::{MetadataHandle, MetadataUpdate};
 use varve_coordinator::{StateMachine, Token, partition_of};
 use varve_metadata::TopicImage;
 use varve_partition::shard::Partitions;
@@ -27,7 +28,6 @@ use varve_runtime::spawn::Tasks;
 use super::kind::CoordinatorKind;
 use super::shard::{CoordinatorContext, CoordinatorShard, LOADS_MAX};
 use super::write_rates::{SWEEP_INTERVAL_MS, WriteRates};
-use crate::metadata_log::{MetadataHandle, MetadataUpdate};
 
 /// The coordinators of one kind. Clones share the same state.
 #[derive(Debug)]

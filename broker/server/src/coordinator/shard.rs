@@ -15,6 +15,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use varve_budget::Owner;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_coordinator::{
     AppendId, CoordinatorCore, LogAppend, Output, Phase, StateMachine, Token, Usage,
 };
@@ -34,7 +35,6 @@ use super::kind::{CoordinatorKind, LogEvent};
 use super::load::{LoadError, LoadedLog, load};
 use super::write_debt::QueuedWrite;
 use super::write_rates::{WriteRates, rate_of};
-use crate::metadata_log::MetadataHandle;
 
 /// Entries expire late by at most this fraction of their expiration time.
 const EXPIRY_CHECKS_PER_EXPIRATION: i64 = 20;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI16, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_coordinator::groups::ConnectionId;
 use varve_coordinator::transactions::ConnectionOrder;
 use varve_protocol::error_code::ErrorCode;
@@ -17,7 +18,6 @@ use varve_runtime::memory::{Memory, RequestCharge, ResponseReservation, Share};
 use super::quota_wait::QUOTA_CREDIT;
 use crate::broker::Broker;
 use crate::connections::ClientConnection;
-use crate::metadata_log::MetadataHandle;
 use crate::security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
 
 /// How often a long poll that holds memory checks whether other requests need it.

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use varve_budget::Owner;
+use varve_cluster::forward::{self, ForwardError, Forwarder};
 use varve_config::KafkaListenerConfig;
 use varve_net::listener::{
     FrameStart, Handled, Peer, PeerCertificate, Response, ResponseFuture, Service, SessionEnd,
@@ -38,7 +39,6 @@ use super::records::produce::{self, StartedProduce};
 use super::records::relay::{self, RelayedProduce};
 use super::session::Session;
 use crate::broker::Broker;
-use crate::forward::{self, ForwardError, Forwarder};
 use crate::security::{Caller, Gate, Login, Principal, quota_client_id};
 
 /// The limit for the tagged fields of one request. Clients send a few at most.
@@ -869,11 +869,11 @@ impl CompletedRequest<'_> {
 
 #[cfg(test)]
 mod tests {
+    use varve_cluster::metadata_log::testing::with_topic;
     use varve_protocol::messages::DeleteTopicsRequest;
     use varve_protocol::messages::delete_topics::DeleteTopicState;
 
     use super::*;
-    use crate::metadata_log::tests::world::with_topic;
     use crate::security::{AclMode, Security};
 
     /// Regression: brokers forwarded large requests of a user without any right to the controller.

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use varve_cluster::forward::framed;
 use varve_net::listener::{FrameStart, Handled, Response};
 use varve_protocol::codec::Secret;
 use varve_protocol::condition::BrokerFault;
@@ -18,7 +19,6 @@ use super::leader_wait::Repetitions;
 use super::quota_wait::{QuotaWait, WaitingRequest, quota_of};
 use super::records::relay::Routes;
 use crate::connections::ClientConnection;
-use crate::forward::framed;
 use crate::security::{Login, SaslReply, Security};
 
 #[derive(Debug)]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use varve_budget::{Budget, Charge, Owner};
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_partition::shard::{PartitionHandle, Partitions};
 use varve_protocol::messages::CountUnreadRequest;
 use varve_protocol::messages::count_unread::{PositionOwner, ReadPosition, Unread};
@@ -19,8 +20,6 @@ use varve_protocol::vocabulary::{
 use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::{clock, spawn};
 use varve_storage::{Backlog, LogConfig};
-
-use crate::metadata_log::MetadataHandle;
 
 /// After this time, the remaining positions of a request get only what the offsets show.
 const SCAN_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use varve_budget::Owner;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_coordinator::groups::{Group, GroupType};
 use varve_metadata::MetadataImage;
 use varve_net::peers::{Peers, PrivateLink};
@@ -26,7 +27,6 @@ use varve_runtime::{clock, spawn};
 
 use super::count::{UnreadCounter, request_for};
 use crate::coordinator::groups::GroupCoordinator;
-use crate::metadata_log::MetadataHandle;
 
 /// How long a measurement waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);

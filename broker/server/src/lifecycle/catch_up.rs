@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::vocabulary::BrokerId;
 
 use crate::http::Health;
-use crate::metadata_log::MetadataHandle;
 
 /// Reports the lagging replicas now. The returned task repeats that until there is none. A replica
 /// that falls behind later does not make the broker unready, because it still serves its clients.

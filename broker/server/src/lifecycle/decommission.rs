@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_metadata::{BrokerIntent, MetadataImage};
 use varve_protocol::vocabulary::BrokerId;
-
-use crate::metadata_log::MetadataHandle;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use varve_cluster::forward::{own_request, own_response};
 use varve_protocol::acl::ADMINISTRATORS;
 use varve_protocol::codec::Secret;
 use varve_protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
@@ -14,7 +15,6 @@ use varve_protocol::wire::Request;
 use varve_runtime::random;
 
 use crate::broker::Broker;
-use crate::forward::{own_request, own_response};
 use crate::handlers::handle_forwarded;
 use crate::security::AclMode;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Router;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_config::BrokerConfig;
 use varve_runtime::with_environment;
 use varve_tier::TierLimits;
@@ -17,7 +18,6 @@ use super::signals::ShutdownSignals;
 use super::start::{Bound, Launched, ServingEnded, Setup};
 use crate::broker::Broker;
 use crate::http::{self, MonitoredBroker, PortOptions};
-use crate::metadata_log::MetadataHandle;
 use crate::start_error::StartError;
 
 /// The maximum number of threads for blocking disk I/O. They keep the network workers free.

@@ -15,6 +15,15 @@ use axum::Router;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
+use varve_cluster::controller_client::ControllerClient;
+use varve_cluster::lease::Lease;
+use varve_cluster::metadata_log::store::{
+    SNAPSHOT_ENTRY_BYTES_MIN, is_marked_replaced, is_marked_restored,
+};
+use varve_cluster::metadata_log::{
+    HostReady, MetadataHandle, MetadataObserver, MetadataOptions, OpenError, OpenedMetadata,
+    Reconciled, StartedMetadata, count_replica_changes, log_epochs,
+};
 use varve_config::BrokerConfig;
 use varve_controller::BrokerRegistration;
 use varve_mirror::SourceSettings;
@@ -46,7 +55,6 @@ use super::serving::Serving;
 use crate::broker::Broker;
 use crate::budgets::StateBudgets;
 use crate::connections::Connections;
-use crate::controller_client::ControllerClient;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
 use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
@@ -54,15 +62,7 @@ use crate::handlers::ClientService;
 use crate::history::History;
 use crate::http::{Hosts, MonitoredBroker, PortOptions};
 use crate::lag::LagMeter;
-use crate::lease::Lease;
 use crate::membership::{Membership, PeersTransport};
-use crate::metadata_log::store::{
-    SNAPSHOT_ENTRY_BYTES_MIN, is_marked_replaced, is_marked_restored,
-};
-use crate::metadata_log::{
-    HostReady, MetadataHandle, MetadataObserver, MetadataOptions, OpenError, OpenedMetadata,
-    Reconciled, StartedMetadata, count_replica_changes, log_epochs,
-};
 use crate::mirroring::{Mirrors, Sources};
 use crate::ports::{ClientPort, InternalPort};
 use crate::relay_links::Relays;

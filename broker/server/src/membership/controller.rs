@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use varve_cluster::forward::Forwarder;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_net::peers::Peers;
 use varve_partition::replica_fetch::IsrController;
 use varve_protocol::error_code::ErrorCode;
@@ -13,8 +15,6 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicIdPartition};
 use varve_replication::Proposal;
 
 use super::decide;
-use crate::forward::Forwarder;
-use crate::metadata_log::MetadataHandle;
 
 /// The controller, on whichever broker it is.
 pub(super) struct Controller {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{
     AlterPartitions, AlteredPartition, BrokerRegistration, ChangeError, HandOver, Handover,
     Heartbeat, IsrChange, RegisterMember, ReportLogs, ReportedLog, SessionTimeout, Withdraw,
@@ -23,8 +24,6 @@ use varve_protocol::release::{ClusterVersion, Release};
 use varve_protocol::vocabulary::{
     BrokerId, DirectoryId, LeaderEpoch, MonotonicMs, PartitionIndex, TopicId, TopicIdPartition,
 };
-
-use crate::metadata_log::MetadataHandle;
 
 /// How often a rejected broker tries again within one session timeout. Its attempts must outlast the
 /// session of its previous process, and it may not know the timeout.

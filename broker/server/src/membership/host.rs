@@ -3,14 +3,13 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use varve_cluster::metadata_log::store::mark_replaced;
+use varve_cluster::metadata_log::{MetadataHandle, QuorumTransport};
 use varve_metadata::MetadataImage;
 use varve_net::peers::{HelloError, LogExtent, PeerHost, PeerIdentity, Peers};
 use varve_protocol::vocabulary::{BrokerId, IncarnationId};
 use varve_runtime::with_environment;
 use varve_storage::AnyDisk;
-
-use crate::metadata_log::store::mark_replaced;
-use crate::metadata_log::{MetadataHandle, QuorumTransport};
 
 /// Sends quorum messages once there are connections.
 #[derive(Debug, Default)]

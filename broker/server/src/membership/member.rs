@@ -4,6 +4,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
+use varve_cluster::forward::Forwarder;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::BrokerRegistration;
 use varve_metadata::{Endpoint, MetadataImage};
 use varve_net::listener::ServeOptions;
@@ -27,8 +29,6 @@ use super::sampling::take_samples;
 use super::service::{InternalService, StartedParts};
 use crate::balancing::balance;
 use crate::broker::Broker;
-use crate::forward::Forwarder;
-use crate::metadata_log::MetadataHandle;
 use crate::ports::InternalPort;
 use crate::start_error::StartError;
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::BrokerRegistration;
 use varve_metadata::Endpoint;
 use varve_net::peers::Peers;
@@ -11,7 +12,6 @@ use varve_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResp
 use varve_protocol::release::ClusterVersion;
 
 use super::decide;
-use crate::metadata_log::MetadataHandle;
 
 /// How long a registration or a heartbeat waits for its response.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(800);

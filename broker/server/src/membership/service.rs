@@ -12,6 +12,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use varve_budget::Owner;
+use varve_cluster::controller_client::Edit;
+use varve_cluster::forward;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_config::PeerNames;
 use varve_controller::AllocateProducerIds;
 use varve_net::listener::{
@@ -52,10 +55,7 @@ use varve_runtime::{Executor, clock};
 use super::incoming::{Header, IncomingRequest, check_sender, later, respond, started};
 use super::{decide, transaction_requests};
 use crate::broker::Broker;
-use crate::controller_client::Edit;
-use crate::forward;
 use crate::handlers::{handle_forwarded, handle_relayed};
-use crate::metadata_log::MetadataHandle;
 
 /// How long a connection may be open without a hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);

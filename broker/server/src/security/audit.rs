@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde_json::json;
+use varve_cluster::metadata_log::EventAudit;
 use varve_metadata::events::EventKind;
 pub(super) use varve_protocol::messages::describe_security::AuditOutcome as Outcome;
 use varve_protocol::messages::describe_security::{DeniedAccess, DescribedDenial};
@@ -133,22 +134,6 @@ impl Audit {
         state.pending[index].insert(event, Tally { number, time, count: 1 });
     }
 
-    /// Records a change with its old and new values, if a client has requested it.
-    pub(crate) fn on_committed(&self, event: &varve_metadata::events::Event) {
-        let Ok(host) = event.actor.address.parse() else { return };
-        let operation = event.operation.map(|id| format!("operation {id}"));
-        self.record(Event {
-            outcome: Outcome::Changed,
-            principal: event.actor.principal.clone(),
-            host,
-            listener: Arc::default(),
-            api: event.kind.name(),
-            action: format!("{}: {}", Event::cut(&event.subject.to_string()), event.change),
-            denied: None,
-            reason: operation.unwrap_or_else(|| event.reason.to_string()),
-        });
-    }
-
     pub(super) fn on_dropped(&self, count: u64) {
         self.dropped.fetch_add(count, Ordering::Relaxed);
     }
@@ -245,6 +230,24 @@ impl Audit {
         let name = "varve_audit_overwritten_bytes_total";
         out.family(name, Kind::Counter, "Bytes of old audit files that newer ones have replaced.");
         out.count(name, &[], self.overwritten_bytes.load(Ordering::Relaxed));
+    }
+}
+
+impl EventAudit for Audit {
+    /// Records a change with its old and new values, if a client has requested it.
+    fn on_committed(&self, event: &varve_metadata::events::Event) {
+        let Ok(host) = event.actor.address.parse() else { return };
+        let operation = event.operation.map(|id| format!("operation {id}"));
+        self.record(Event {
+            outcome: Outcome::Changed,
+            principal: event.actor.principal.clone(),
+            host,
+            listener: Arc::default(),
+            api: event.kind.name(),
+            action: format!("{}: {}", Event::cut(&event.subject.to_string()), event.change),
+            denied: None,
+            reason: operation.unwrap_or_else(|| event.reason.to_string()),
+        });
     }
 }
 

@@ -85,8 +85,9 @@ impl AuthPolicy {
 
 #[cfg(test)]
 mod tests {
+    use varve_cluster::metadata_log::testing::with_topic;
+
     use super::*;
-    use crate::metadata_log::tests::world::with_topic;
     use crate::security::Security;
 
     /// Regression: all addresses of a broker without logins were one tenant, which has no share.

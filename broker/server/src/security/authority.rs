@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_budget::Owner;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_config::BrokerConfig;
 use varve_controller::is_user_name;
 use varve_metadata::Requester;
@@ -28,7 +29,6 @@ use super::quotas::{Quotas, SHORT_THROTTLE_MAX};
 use super::subject::{PrincipalRules, is_subject};
 use super::tenants::Tenants;
 use crate::incidents::Incidents;
-use crate::metadata_log::MetadataHandle;
 
 /// Health warns this long before a certificate expires.
 const EXPIRY_WARNING_MS: i64 = 14 * 86_400_000;
@@ -95,7 +95,7 @@ impl Security {
     ) -> Self {
         let password_checks = FairSemaphore::new(processors / 2);
         let audit = Arc::default();
-        metadata.events().attach(&audit);
+        metadata.events().attach(Arc::clone(&audit) as _);
         Self {
             configured_mode: match config.security.mode.as_str() {
                 "report" => Some(AclMode::Report),

@@ -327,7 +327,7 @@ impl Gate {
 #[cfg(test)]
 impl Gate {
     /// The gate of a broker without authentication.
-    pub(crate) fn open(metadata: &crate::metadata_log::MetadataHandle) -> Self {
+    pub(crate) fn open(metadata: &varve_cluster::metadata_log::MetadataHandle) -> Self {
         let security = super::Security::new(Arc::default(), metadata.clone(), <_>::default(), 1);
         let caller = Caller::anonymous(&Arc::new(security), "kafka".into(), [127, 0, 0, 1].into());
         Self::new(Arc::new(caller), "test", "")

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_net::peers::{Peers, PrivateLink};
 use varve_partition::leadership::leader_partition;
 use varve_partition::shard::error_codes::produce_error;
@@ -23,7 +24,6 @@ use varve_runtime::metrics::Metrics;
 use varve_storage::AppendOrigin;
 
 use crate::coordinator::groups::GroupCoordinator;
-use crate::metadata_log::MetadataHandle;
 use crate::remote::RemoteStorage;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

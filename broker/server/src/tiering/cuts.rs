@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{BeginCut, ChangeError, CompleteCut, RequestUploads};
 use varve_metadata::record::Cut;
 use varve_metadata::topic_config::REMOTE_UPLOAD_INTERVAL;
@@ -21,7 +22,6 @@ use varve_protocol::vocabulary::{MonotonicMs, TopicIdPartition};
 use varve_runtime::clock;
 
 use crate::broker::Broker;
-use crate::metadata_log::MetadataHandle;
 use crate::remote::Tier;
 
 const TICK: Duration = Duration::from_millis(100);

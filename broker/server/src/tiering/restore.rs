@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use varve_budget::Owner;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{Restore, check_restore};
 use varve_coordinator::groups::Replay;
 use varve_coordinator::groups::records::CoordinatorRecord;
@@ -27,7 +28,6 @@ use varve_tier::{NewSegment, RemotePartition, Store, TierLimits};
 use super::error::BackupError;
 use crate::broker::Broker;
 use crate::coordinator::LoadedLog;
-use crate::metadata_log::MetadataHandle;
 use crate::remote::Tier;
 
 /// The partitions of the offsets topic that are in memory at once.

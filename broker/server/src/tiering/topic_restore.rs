@@ -11,6 +11,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{ChangeError, RestoreTopic, select_topic};
 use varve_metadata::topic_config::topic_config;
 use varve_metadata::{MetadataImage, TopicImage};
@@ -21,7 +22,6 @@ use varve_tier::RemotePartition;
 
 use super::error::BackupError;
 use crate::broker::Broker;
-use crate::metadata_log::MetadataHandle;
 use crate::remote::{Restoring, Tier};
 
 /// The partitions that are copied at once. Each has one segment in memory, twice.

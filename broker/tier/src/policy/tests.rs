@@ -26,7 +26,13 @@ fn rules(purpose: Purpose) -> Rules {
 fn log(kind: RemoteKind) -> LogFacts {
     let end_epoch = Some(EPOCH);
     LogFacts {
-        pointer: RemoteLog { kind, end: Offset(10), end_epoch, size_bytes: 100, ..Default::default() },
+        pointer: RemoteLog {
+            kind,
+            end: Offset(10),
+            end_epoch,
+            size_bytes: 100,
+            ..Default::default()
+        },
         stable_end: Offset(15),
         high_watermark: Offset(18),
         log_end: Offset(20),
@@ -163,8 +169,13 @@ fn corrupt_records_are_skipped_only_after_a_minute() {
     let facts = log(RemoteKind::Tier);
     let rules = Rules { wait_ms_max: Some(0), ..rules(Purpose::Tier) };
     let mut state = UploadState::default();
-    for (now_ms, may_skip) in [(0, false), (UNREADABLE_MS_MIN - 1, false), (UNREADABLE_MS_MIN, true)] {
+    for (now_ms, may_skip) in
+        [(0, false), (UNREADABLE_MS_MIN - 1, false), (UNREADABLE_MS_MIN, true)]
+    {
         state.on_unreadable(facts.pointer.end, MonotonicMs(now_ms));
-        assert_eq!(visit(&mut state, &facts, rules, now_ms).unwrap().rules.may_skip_corrupt, may_skip);
+        assert_eq!(
+            visit(&mut state, &facts, rules, now_ms).unwrap().rules.may_skip_corrupt,
+            may_skip
+        );
     }
 }

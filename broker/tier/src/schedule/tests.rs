@@ -20,7 +20,13 @@ fn troubled() -> BucketRecord {
 }
 
 fn facts(bucket: &BucketRecord) -> Facts<'_> {
-    Facts { now: NOW, bucket, url: URL, backup_interval_ms: BACKUP_MS, upload_interval_ms: UPLOAD_MS }
+    Facts {
+        now: NOW,
+        bucket,
+        url: URL,
+        backup_interval_ms: BACKUP_MS,
+        upload_interval_ms: UPLOAD_MS,
+    }
 }
 
 fn ago(ms: i64) -> TimestampMs {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_budget::Budget;
+use varve_cluster::metadata_log::InternalTopic;
 use varve_coordinator::groups::{Coordinator, GroupEvent, GroupSettings};
 use varve_protocol::vocabulary::PartitionIndex;
 use varve_runtime::clock;
@@ -10,7 +11,6 @@ use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::metrics::Metrics;
 
 use crate::coordinator::kind::{CoordinatorKind, LogEvent};
-use crate::metadata_log::InternalTopic;
 
 /// How many events of one kind are logged in 10 s. Kafka logs all.
 const LOGGED_EVENTS_MAX: u32 = 1_000;

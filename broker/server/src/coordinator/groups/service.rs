@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_budget::Owner;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_config::BrokerConfig;
 use varve_coordinator::groups::{
     Commit, Coordinator, Disconnect, Group, GroupSettings, HeartbeatResponse, Join, JoinResponse,
@@ -25,7 +26,6 @@ use super::kind::ConsumerGroups;
 use crate::budgets::StateBudgets;
 use crate::coordinator::limit_warning::LimitWarning;
 use crate::coordinator::runtime::CoordinatorRuntime;
-use crate::metadata_log::MetadataHandle;
 
 /// The groups of this broker. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -462,6 +462,7 @@ fn into_result(code: ErrorCode) -> Result<(), ErrorCode> {
 
 #[cfg(test)]
 mod tests {
+    use varve_cluster::metadata_log::testing::{MemoryHost, MemoryLog, with_metadata};
     use varve_protocol::release::ClusterVersion;
     use varve_protocol::vocabulary::Offset;
     use varve_runtime::clock;
@@ -470,7 +471,6 @@ mod tests {
     use super::*;
     use crate::coordinator::tests::running::{ID, host, start_shards};
     use crate::coordinator::write_debt::QueuedWrite;
-    use crate::metadata_log::tests::world::{MemoryHost, MemoryLog, with_metadata};
 
     /// Regression: each small acknowledgement stored a window of up to 160 KB, at any rate.
     #[test]

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use varve_budget::Budget;
+use varve_cluster::metadata_log::testing::{MemoryHost, MemoryLog, with_metadata};
+use varve_cluster::metadata_log::{InternalTopic, MetadataHandle};
 use varve_coordinator::partition_of;
 use varve_partition::shard::{HostedLog, PartitionRole, Partitions, ShardSettings, Shards};
 use varve_protocol::error_code::ErrorCode;
@@ -17,8 +19,6 @@ use varve_storage::{DataDir, LogConfig};
 use super::counter::{Counter, Total};
 use crate::coordinator::kind::{CoordinatorKind, LogEvent};
 use crate::coordinator::runtime::CoordinatorRuntime;
-use crate::metadata_log::tests::world::{MemoryHost, MemoryLog, with_metadata};
-use crate::metadata_log::{InternalTopic, MetadataHandle};
 
 pub(in crate::coordinator) const ID: &str = "visitors";
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use varve_budget::Budget;
+use varve_cluster::metadata_log::InternalTopic;
 use varve_coordinator::transactions::{
     MarkerWork, TransactionBudgets, TransactionEvent, TransactionMachine, TransactionSettings,
 };
@@ -11,7 +12,6 @@ use varve_protocol::vocabulary::PartitionIndex;
 use varve_runtime::metrics::Metrics;
 
 use crate::coordinator::kind::{CoordinatorKind, LogEvent};
-use crate::metadata_log::InternalTopic;
 
 /// What all transaction coordinators of a broker share.
 #[derive(Debug)]

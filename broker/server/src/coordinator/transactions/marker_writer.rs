@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_budget::Owner;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::partition_of;
 use varve_metadata::{
@@ -24,7 +25,6 @@ use varve_protocol::vocabulary::{Acks, PartitionIndex, TopicId, TopicIdPartition
 
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
-use crate::metadata_log::MetadataHandle;
 
 /// How long an append of markers waits for the in-sync replicas. The transaction coordinator
 /// repeats a marker that timed out, which has no further effect.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use varve_cluster::controller_client::ControllerClient;
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::transactions::MarkerWork;
 use varve_metadata::MetadataImage;
@@ -25,7 +26,6 @@ use varve_runtime::spawn::{self, Tasks};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::kind::Transactions;
-use crate::controller_client::ControllerClient;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::coordinator::transactions::marker_writer::{
     MarkerWriter, PartitionName, address_of, find_topic, group_by_topic, until_moved,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use varve_budget::Owner;
+use varve_cluster::metadata_log::{MetadataHandle, ProducerIds};
 use varve_config::BrokerConfig;
 use varve_coordinator::transactions::{
     AddPartitions, End, Init, PartitionCodes, ProducerIdentity, Request, Response,
@@ -25,7 +26,6 @@ use super::markers::{self, MarkerSender};
 use crate::budgets::StateBudgets;
 use crate::coordinator::limit_warning::LimitWarning;
 use crate::coordinator::runtime::CoordinatorRuntime;
-use crate::metadata_log::{MetadataHandle, ProducerIds};
 
 /// An owner at its limit displaces a hundredth of the unused transactional IDs at once, so that the
 /// coordinator rarely has to search for them.

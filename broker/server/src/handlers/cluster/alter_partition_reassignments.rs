@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{ChangeError, Reassign, Reassignment, ReassignmentError, check_item_count};
 use varve_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
@@ -11,7 +12,6 @@ use varve_protocol::messages::alter_partition_reassignments::{
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 impl Handler for AlterPartitionReassignmentsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

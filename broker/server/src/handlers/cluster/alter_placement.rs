@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::balancer::{
     Move, PlacementError, Plan, Situation, plan_intent, plan_moves, plan_replication_factor,
     why_not_balancing, why_waiting,
@@ -21,7 +22,6 @@ use crate::balancing::with_situation;
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 /// A new controller, or a new topic, waits for the sizes of the logs in this many checks.
 const SIZE_CHECKS_MAX: usize = 15;

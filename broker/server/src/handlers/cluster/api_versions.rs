@@ -6,6 +6,7 @@
 //! The response also contains features: settings of the whole cluster that clients depend on
 //! (KIP-584). They change only with the cluster version, so it is also their epoch.
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_protocol::condition::BrokerFault;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::api_versions::{
@@ -16,7 +17,6 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::ApiKey;
 
 use crate::handlers::RequestContext;
-use crate::metadata_log::MetadataHandle;
 
 /// The first version in which the client reports its software.
 const SOFTWARE_VERSION_MIN: i16 = 3;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_metadata::BrokerImage;
 use varve_protocol::acl::Resource;
 use varve_protocol::error_code::ErrorCode;
@@ -12,7 +13,6 @@ use varve_protocol::messages::describe_cluster::{
 use crate::broker::Broker;
 use crate::handlers::topics::metadata::controller_id;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;

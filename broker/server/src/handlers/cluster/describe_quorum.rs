@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_metadata::{CLUSTER_METADATA, MetadataImage};
 use varve_net::peers::INTERNAL_LISTENER;
 use varve_protocol::error_code::ErrorCode;
@@ -19,7 +20,6 @@ use varve_runtime::clock;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 impl Handler for DescribeQuorumRequest {
     const HANDLED_BY: HandledBy = HandledBy::ControllerIfKnown;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{ChangeError, ElectLeaders, Election, ElectionError, check_item_count};
 use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
@@ -15,7 +16,6 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 /// Well below the timeouts of clients, and of brokers that forward the request.
 const HANDOVER_WAIT: Duration = Duration::from_secs(2);

@@ -1,13 +1,13 @@
 //! Compares the handlers for the cluster with Apache Kafka 4.3.1. The expected responses were
 //! recorded from a Kafka cluster of three brokers. The tests use a single broker.
 
+use varve_cluster::metadata_log::testing::with_topic;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::ListPartitionReassignmentsRequest;
 use varve_protocol::messages::describe_cluster::DescribeClusterRequest;
 use varve_protocol::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
 
 use super::{describe_cluster, describe_quorum, list_partition_reassignments};
-use crate::metadata_log::tests::world::with_topic;
 
 #[test]
 fn the_cluster_is_described() {

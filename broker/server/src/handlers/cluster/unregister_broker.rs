@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::RemoveBroker;
 use varve_protocol::messages::unregister_broker::{
     UnregisterBrokerRequest, UnregisterBrokerResponse,
@@ -14,7 +15,6 @@ use varve_protocol::vocabulary::BrokerId;
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 impl Handler for UnregisterBrokerRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::FinalizeUpgrade;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::update_features::{
@@ -12,7 +13,6 @@ use varve_protocol::release::ClusterVersion;
 use super::api_versions::FIXED_FEATURES;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 impl Handler for UpdateFeaturesRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

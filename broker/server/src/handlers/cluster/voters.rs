@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::VoterChange;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
@@ -12,7 +13,6 @@ use varve_protocol::vocabulary::BrokerId;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 impl Handler for AddRaftVoterRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use varve_budget::Owner;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::ConfigEdits;
 use varve_metadata::topic_config::{AlterOperation, ConfigEdit};
 use varve_protocol::messages::alter_configs::{
@@ -18,7 +19,6 @@ use super::config_changes::{ResourceChange, apply_changes};
 use super::config_resource::ResourceError;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 impl Handler for AlterConfigsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 
 use varve_budget::Owner;
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::plan::plan_config_change;
 use varve_controller::{AlterConfigs, ConfigChange, ConfigEdits, ConfigError, ConfigResource};
 use varve_metadata::record::{ConfigRecord, MetadataRecord};
@@ -13,7 +14,6 @@ use varve_protocol::error_code::ErrorCode;
 use super::config_resource::{ResourceError, parse_resource};
 use crate::broker::Broker;
 use crate::handlers::message::message;
-use crate::metadata_log::MetadataHandle;
 use crate::tiering::check_bucket;
 
 /// The changes of one resource in a request.

@@ -1,11 +1,10 @@
 //! The resources of configuration requests: converts the type and name from the request.
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{ConfigError, ConfigResource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_configs::BROKER_RESOURCE;
 use varve_protocol::vocabulary::BrokerId;
-
-use crate::metadata_log::MetadataHandle;
 
 pub(crate) const TOPIC: i8 = 2;
 

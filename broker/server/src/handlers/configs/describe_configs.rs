@@ -7,6 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::overview::ClusterOverview;
 use varve_controller::{ConfigError, ConfigResource};
 use varve_metadata::topic_config::{ConfigEntry, ConfigMap, ConfigSynonym};
@@ -25,7 +26,6 @@ use super::config_resource::{ResourceError, is_without_keys, parse_own_resource}
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 /// Other tasks run after a request has built this many descriptions.
 const DESCRIPTIONS_PER_STEP: usize = 16;

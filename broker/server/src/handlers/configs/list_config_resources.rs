@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_configs::BROKER_RESOURCE;
 use varve_protocol::messages::list_config_resources::{
@@ -11,7 +12,6 @@ use varve_protocol::messages::list_config_resources::{
 use super::config_resource::{BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 /// Earlier versions list only client metrics.
 const TYPES_VERSION_MIN: i16 = 1;

@@ -3,6 +3,8 @@
 
 use futures_util::FutureExt;
 use varve_budget::Owner;
+use varve_cluster::metadata_log::MetadataHandle;
+use varve_cluster::metadata_log::testing::with_topic;
 use varve_protocol::codec::{Message, Writer};
 use varve_protocol::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
@@ -12,8 +14,6 @@ use varve_protocol::messages::{alter_configs as alter, incremental_alter_configs
 use varve_protocol::wire::decode_body;
 
 use super::{alter_configs, describe_configs};
-use crate::metadata_log::MetadataHandle;
-use crate::metadata_log::tests::world::with_topic;
 
 #[derive(Debug)]
 struct Described {

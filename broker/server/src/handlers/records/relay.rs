@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use varve_cluster::forward::{decode_frame, encode_frame};
 use varve_partition::leadership::LeaderHints;
 use varve_partition::shard::HANDOVER_RELAY_PAUSE_MS;
 use varve_protocol::error_code::ErrorCode;
@@ -34,7 +35,6 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::produce::{self, StartedProduce, parts};
 use crate::broker::Broker;
-use crate::forward::{decode_frame, encode_frame};
 use crate::handlers::RequestContext;
 use crate::relay_links::{RelayLinks, SentRequest};
 

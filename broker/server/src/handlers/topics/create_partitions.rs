@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{CreatePartitions, NewPartitions, TopicError};
 use varve_protocol::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopicResult,
@@ -11,7 +12,6 @@ use varve_protocol::messages::create_partitions::{
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 impl Handler for CreatePartitionsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

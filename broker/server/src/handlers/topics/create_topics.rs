@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{CreatedTopic, NewTopic, ReplicaAssignment, TopicError};
 use varve_metadata::topic_config::ConfigEntry;
 use varve_protocol::error_code::ErrorCode;
@@ -14,7 +15,6 @@ use varve_protocol::messages::create_topics::{
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext, response_size};
-use crate::metadata_log::MetadataHandle;
 
 impl Handler for CreateTopicsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{DeleteTopics, TopicError, TopicSelector};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::delete_topics::{
@@ -13,7 +14,6 @@ use varve_protocol::vocabulary::TopicId;
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 
 impl Handler for DeleteTopicsRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::MetadataHandle;
 use varve_metadata::{MetadataImage, TopicImage, check_topic_name};
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
@@ -17,7 +18,6 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicId};
 use super::metadata::describe_partition;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::MetadataHandle;
 use crate::security::Gate;
 
 /// The maximum number of partitions per response. Same as Kafka's default of

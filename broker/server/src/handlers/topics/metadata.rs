@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::{EnsureTopicError, InternalTopic, MetadataHandle};
 use varve_controller::NewTopic;
 use varve_metadata::{
     CONSUMER_OFFSETS, MetadataImage, PartitionImage, TRANSACTION_STATE, TopicImage,
@@ -21,7 +22,6 @@ use crate::broker::Broker;
 use crate::handlers::leader_wait::{ping_leaders, wait_for_new_leader};
 use crate::handlers::repeats::retain_first;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::metadata_log::{EnsureTopicError, InternalTopic, MetadataHandle};
 use crate::response_cache::{EncodedResponse, ResponseCache, encode};
 use crate::security::Gate;
 

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use varve_cluster::metadata_log::testing::{MemoryHost, MemoryLog, with_metadata_of, with_topic};
+use varve_cluster::metadata_log::{InternalTopic, MetadataHandle};
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use varve_protocol::messages::create_partitions::{
@@ -18,8 +20,6 @@ use varve_protocol::wire::decode_body;
 
 use super::{create_partitions, create_topics, delete_topics, metadata};
 use crate::handlers::RequestContext;
-use crate::metadata_log::tests::world::{MemoryHost, MemoryLog, with_metadata_of, with_topic};
-use crate::metadata_log::{InternalTopic, MetadataHandle};
 use crate::response_cache::ResponseCache;
 use crate::security::Gate;
 
@@ -357,7 +357,7 @@ fn metadata_returns_authorized_operations_on_request() {
 
 /// Returns the response as the client decodes it.
 async fn respond(
-    metadata: &crate::metadata_log::MetadataHandle,
+    metadata: &varve_cluster::metadata_log::MetadataHandle,
     version: i16,
     request: MetadataRequest,
 ) -> MetadataResponse {

@@ -12,7 +12,7 @@ use super::handle::MetadataHandle;
 
 /// The producer ids that this broker may hand out.
 #[derive(Debug, Default)]
-pub(crate) struct ProducerIds {
+pub struct ProducerIds {
     /// The unused part of the current block. Locked while a new block is requested, because
     /// concurrent callers need an id of that block too.
     block: Mutex<Option<ProducerIdBlock>>,
@@ -20,7 +20,7 @@ pub(crate) struct ProducerIds {
 
 impl ProducerIds {
     /// The next id. Requests a new block from the controller if the current one is used up.
-    pub(crate) async fn next(&self, metadata: &MetadataHandle) -> Result<ProducerId, ChangeError> {
+    pub async fn next(&self, metadata: &MetadataHandle) -> Result<ProducerId, ChangeError> {
         let mut block = self.block.lock().await;
         let mut rest = match *block {
             Some(rest) if rest.start < rest.end => rest,

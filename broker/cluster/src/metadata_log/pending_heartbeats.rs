@@ -20,10 +20,10 @@ type ResponseSender = oneshot::Sender<HeartbeatOutcome>;
 
 /// A question to the quorum: does this broker still lead?
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Round {
-    pub(crate) number: u64,
+pub struct Round {
+    pub number: u64,
     /// Send it now instead of with the next heartbeat.
-    pub(crate) is_urgent: bool,
+    pub is_urgent: bool,
 }
 
 /// Pending responses, in the order of their rounds. One round runs at a time; later heartbeats wait
@@ -48,12 +48,7 @@ impl Default for PendingHeartbeats {
 impl PendingHeartbeats {
     /// Holds the response until a quorum round that starts after this call has completed. Responses
     /// that grant no lease (errors, fenced and sick brokers, shutdowns) are sent at once.
-    pub(crate) fn push(
-        &mut self,
-        response: HeartbeatOutcome,
-        wants_shutdown: bool,
-        to: ResponseSender,
-    ) {
+    pub fn push(&mut self, response: HeartbeatOutcome, wants_shutdown: bool, to: ResponseSender) {
         let grants_lease = response.code == ErrorCode::None && !response.is_fenced;
         if !grants_lease || response.withholds_lease || wants_shutdown {
             send(to, response);
@@ -75,7 +70,7 @@ impl PendingHeartbeats {
     }
 
     /// Sends the responses that wait for rounds up to `confirmed`.
-    pub(crate) fn respond(&mut self, confirmed: u64) {
+    pub fn respond(&mut self, confirmed: u64) {
         self.done = self.done.max(confirmed);
         while let Some((_, response, to)) =
             self.waiting.pop_front_if(|(round, ..)| *round <= confirmed)
@@ -85,7 +80,7 @@ impl PendingHeartbeats {
     }
 
     /// Another broker is the controller, or none is.
-    pub(crate) fn reject(&mut self) {
+    pub fn reject(&mut self) {
         self.done = self.begun;
         self.is_new = true;
         for (_, _, to) in self.waiting.drain(..) {

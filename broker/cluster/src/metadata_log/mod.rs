@@ -33,20 +33,23 @@ pub mod start;
 pub mod store;
 mod writer;
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
+pub use event_log::{EventAudit, EventLog};
 pub use gateway::ControllerGateway;
 pub use handle::{EnsureTopicError, InternalTopic, MetadataHandle, MetadataUpdate};
 
-pub(crate) use hosted::log_epochs;
+pub use hosted::log_epochs;
 pub use node::QuorumTransport;
 pub use observer::MetadataObserver;
-pub(crate) use producer_ids::ProducerIds;
+pub use producer_ids::ProducerIds;
 pub use publisher::{HostReady, MetadataPublisher};
 pub use reconcile::{ReconcileError, Reconciled, reconcile};
-pub(crate) use replica_changes::count_replica_changes;
-pub(crate) use start::endpoint;
+pub use replica_changes::count_replica_changes;
+pub use start::endpoint;
 pub use start::{MetadataOptions, NoTransport, OpenedMetadata, StartedMetadata};
 pub use store::{
     AppendError, LogOwner, METADATA_DIRECTORY, MetadataStore, OpenError, StoreOptions,

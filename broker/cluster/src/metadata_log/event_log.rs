@@ -7,22 +7,25 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use varve_metadata::events::Event;
 
-use crate::security::Audit;
-
 /// Older events are only in the log of the broker that was the controller then.
 const EVENTS_MAX: usize = 10_000;
+
+/// Records the changes that this broker commits as the controller.
+pub trait EventAudit: std::fmt::Debug + Send + Sync {
+    fn on_committed(&self, event: &Event);
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct EventLog {
     /// Held while events are added or copied.
     events: Mutex<VecDeque<Event>>,
-    audit: OnceLock<Arc<Audit>>,
+    audit: OnceLock<Arc<dyn EventAudit>>,
 }
 
 impl EventLog {
     /// From now on, the audit log gets the changes that this broker makes for clients.
-    pub(crate) fn attach(&self, audit: &Arc<Audit>) {
-        self.audit.get_or_init(|| Arc::clone(audit));
+    pub fn attach(&self, audit: Arc<dyn EventAudit>) {
+        self.audit.get_or_init(|| audit);
     }
 
     /// On the controller: an event is committed.
@@ -43,11 +46,7 @@ impl EventLog {
     }
 
     /// The latest events that are wanted, oldest first.
-    pub(crate) fn latest(
-        &self,
-        count_max: usize,
-        is_wanted: impl Fn(&Event) -> bool,
-    ) -> Vec<Event> {
+    pub fn latest(&self, count_max: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<Event> {
         let events = self.events.lock();
         let mut latest: Vec<_> =
             events.iter().rev().filter(|event| is_wanted(event)).take(count_max).cloned().collect();

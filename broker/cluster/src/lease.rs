@@ -35,7 +35,7 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const SLOW_HEARTBEATS_MIN: u32 = 10;
 
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub struct Lease {
     /// The end of the lease. `None` until a heartbeat has succeeded.
     until: watch::Sender<Option<MonotonicMs>>,
     is_given_up: AtomicBool,
@@ -54,7 +54,7 @@ impl Default for Lease {
 
 impl Lease {
     /// A heartbeat that was sent at this time has succeeded: this broker was not fenced.
-    pub(crate) fn on_heartbeat_response(&self, sent_at: MonotonicMs, lease_ms: i64) {
+    pub fn on_heartbeat_response(&self, sent_at: MonotonicMs, lease_ms: i64) {
         let until = Some(sent_at.after(lease_ms));
         self.until.send_if_modified(|known| {
             let is_later = until > *known;
@@ -64,42 +64,42 @@ impl Lease {
     }
 
     /// A lease must last until the response to the next heartbeat, so for two of them.
-    pub(crate) fn note_round_trip(&self, took_ms: i64, lease_ms: i64) {
+    pub fn note_round_trip(&self, took_ms: i64, lease_ms: i64) {
         let before = self.slow_heartbeats.load(Ordering::Relaxed);
         let count = if 2 * took_ms > lease_ms { before.saturating_add(1) } else { 0 };
         self.slow_heartbeats.store(count, Ordering::Relaxed);
     }
 
     /// Whether the lease keeps ending before it is renewed.
-    pub(crate) fn is_too_short(&self) -> bool {
+    pub fn is_too_short(&self) -> bool {
         self.slow_heartbeats.load(Ordering::Relaxed) >= SLOW_HEARTBEATS_MIN
     }
 
     /// The controller has fenced this broker, so the lease is over.
-    pub(crate) fn on_fenced(&self, now: MonotonicMs) {
+    pub fn on_fenced(&self, now: MonotonicMs) {
         self.slow_heartbeats.store(0, Ordering::Relaxed);
         self.until.send_modify(|until| *until = until.map(|until| until.min(now)));
     }
 
     /// Ends the lease for the rest of this process.
-    pub(crate) fn give_up(&self) {
+    pub fn give_up(&self) {
         self.is_given_up.store(true, Ordering::SeqCst);
     }
 
     /// Whether data that was read before `now` was the latest at that time. Call it after
     /// reading.
-    pub(crate) fn holds(&self, now: MonotonicMs) -> bool {
+    pub fn holds(&self, now: MonotonicMs) -> bool {
         self.until.borrow().is_some_and(|until| now < until)
             && !self.is_given_up.load(Ordering::SeqCst)
     }
 
     /// The time since the lease has ended; negative while it lasts. `None` if there was none.
-    pub(crate) fn lapsed_ms(&self, now: MonotonicMs) -> Option<i64> {
+    pub fn lapsed_ms(&self, now: MonotonicMs) -> Option<i64> {
         self.until.borrow().map(|until| now - until)
     }
 
     /// Waits until the lease is valid. Call it before reading.
-    pub(crate) async fn wait_for_renewal(&self) {
+    pub async fn wait_for_renewal(&self) {
         let mut until = self.until.subscribe();
         // The sender lives as long as `self`.
         let _ = until.wait_for(|until| until.is_some_and(|until| clock::monotonic() < until)).await;
@@ -107,14 +107,14 @@ impl Lease {
 
     /// How much longer the lapse of the lease counts as a short interruption. `None` if the lease
     /// is valid, or a renewal is not expected soon.
-    pub(crate) fn patience(&self, now: MonotonicMs) -> Option<Duration> {
+    pub fn patience(&self, now: MonotonicMs) -> Option<Duration> {
         let lapsed = Duration::from_millis(u64::try_from(self.lapsed_ms(now)?).ok()?);
         let left = RENEWAL_TIMEOUT.checked_sub(lapsed)?;
         (!self.is_given_up.load(Ordering::SeqCst)).then_some(left)
     }
 
     /// Like [`Self::wait_for_renewal`], but gives up after the time that a request may wait.
-    pub(crate) async fn wait_for_renewal_or_timeout(&self) {
+    pub async fn wait_for_renewal_or_timeout(&self) {
         if !self.is_given_up.load(Ordering::SeqCst) {
             let _ = tokio::time::timeout(RENEWAL_TIMEOUT, self.wait_for_renewal()).await;
         }

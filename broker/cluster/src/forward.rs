@@ -66,7 +66,7 @@ const LARGE_FORWARDS_MAX: usize = 2;
 
 /// Forwards requests to the controller. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Forwarder {
+pub struct Forwarder {
     peers: Peers,
     metadata: MetadataHandle,
     turns: ForwardTurns,
@@ -75,7 +75,7 @@ pub(crate) struct Forwarder {
 
 /// Why a request could not be forwarded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub(crate) enum ForwardError {
+pub enum ForwardError {
     /// This broker has become the controller and decides itself.
     #[error("this broker is the controller")]
     LocalController,
@@ -88,13 +88,13 @@ pub(crate) enum ForwardError {
 }
 
 impl Forwarder {
-    pub(crate) fn new(peers: Peers, metadata: MetadataHandle) -> Forwarder {
+    pub fn new(peers: Peers, metadata: MetadataHandle) -> Forwarder {
         let turns = ForwardTurns::new();
         Forwarder { peers, metadata, turns, catch_up: Arc::default() }
     }
 
     /// Waits until a client may forward a request of this size. `None` after [`FORWARD_TIMEOUT`].
-    pub(crate) async fn turn(&self, owner: &Owner, bytes: usize) -> Option<Permit> {
+    pub async fn turn(&self, owner: &Owner, bytes: usize) -> Option<Permit> {
         self.turns.acquire(owner, bytes).await
     }
 
@@ -102,7 +102,7 @@ impl Forwarder {
     /// such as a grant through another broker. Returns whether it has.
     ///
     /// However many callers wait, the controller has one request of this broker for them.
-    pub(crate) async fn catch_up(&self) -> bool {
+    pub async fn catch_up(&self) -> bool {
         self.catch_up.run(self.catch_up_alone()).await
     }
 
@@ -116,7 +116,7 @@ impl Forwarder {
     }
 
     /// The connections to other brokers.
-    pub(crate) const fn peers(&self) -> &Peers {
+    pub const fn peers(&self) -> &Peers {
         &self.peers
     }
 
@@ -125,13 +125,13 @@ impl Forwarder {
     ///
     /// # Errors
     /// [`ForwardError`].
-    pub(crate) async fn forward(&self, request: &ForwardRequest) -> Result<Response, ForwardError> {
+    pub async fn forward(&self, request: &ForwardRequest) -> Result<Response, ForwardError> {
         let forwarded = self.forward_to_controller(request).await?;
         // Without a frame, the controller would have closed the client's connection.
         client_response(forwarded).ok_or(ForwardError::NoController)
     }
 
-    pub(crate) async fn forward_to_controller(
+    pub async fn forward_to_controller(
         &self,
         request: &ForwardRequest,
     ) -> Result<ForwardResponse, ForwardError> {
@@ -146,7 +146,7 @@ impl Forwarder {
     }
 
     /// Sends a request to the controller until a response satisfies `is_done`.
-    pub(crate) async fn send_until_done<R: Request>(
+    pub async fn send_until_done<R: Request>(
         &self,
         request: &R,
         is_done: impl Fn(&R::Response) -> bool,
@@ -188,7 +188,7 @@ impl Forwarder {
     }
 
     /// Sends a request to the controller without a retry. `None` if there is no response.
-    pub(crate) async fn send_once<R: Request>(&self, request: &R) -> Option<R::Response> {
+    pub async fn send_once<R: Request>(&self, request: &R) -> Option<R::Response> {
         let mut controllers = self.metadata.watch_controller();
         let controller = controllers.borrow().filter(|id| *id != self.metadata.broker_id())?;
         self.send_to_broker(controller, request, FORWARD_TIMEOUT, &mut controllers).await?.ok()
@@ -210,7 +210,7 @@ impl Forwarder {
     }
 
     /// Asks another broker for its conditions. `None` if it does not respond in time.
-    pub(crate) async fn conditions_of(&self, broker: BrokerId) -> Option<Vec<Condition>> {
+    pub async fn conditions_of(&self, broker: BrokerId) -> Option<Vec<Condition>> {
         let resource = DescribeConfigsResource {
             resource_type: BROKER_RESOURCE,
             resource_name: broker.to_string(),
@@ -354,7 +354,7 @@ fn client_response(forwarded: ForwardResponse) -> Option<Response> {
 }
 
 /// Puts the size back in front of a frame.
-pub(crate) fn framed(bytes: Bytes) -> EncodedFrame {
+pub fn framed(bytes: Bytes) -> EncodedFrame {
     let mut size = BytesMut::with_capacity(SIZE_BYTES);
     size.put_i32(i32::try_from(bytes.len()).expect("it came in a frame"));
     let len = SIZE_BYTES + bytes.len();
@@ -378,13 +378,13 @@ fn creatable(topic: NewTopic) -> CreatableTopic {
 }
 
 /// Wraps a request of this broker, in the newest version.
-pub(crate) fn own_request<R: Request>(request: &R) -> Option<ForwardRequest> {
+pub fn own_request<R: Request>(request: &R) -> Option<ForwardRequest> {
     let frame = encode_frame(request, R::API.announced().max_version, None)?;
     Some(ForwardRequest { frame, ..ForwardRequest::default() })
 }
 
 /// Encodes a request for [`ForwardRequest::frame`].
-pub(crate) fn encode_frame<R: Request>(
+pub fn encode_frame<R: Request>(
     request: &R,
     api_version: i16,
     client_id: Option<String>,
@@ -395,12 +395,12 @@ pub(crate) fn encode_frame<R: Request>(
 }
 
 /// Unwraps the response to an [`own_request`].
-pub(crate) fn own_response<R: Request>(forwarded: ForwardResponse) -> Option<R::Response> {
+pub fn own_response<R: Request>(forwarded: ForwardResponse) -> Option<R::Response> {
     decode_frame::<R>(forwarded.frame?, R::API.announced().max_version)
 }
 
 /// Decodes [`ForwardResponse::frame`].
-pub(crate) fn decode_frame<R: Request>(frame: Bytes, version: i16) -> Option<R::Response> {
+pub fn decode_frame<R: Request>(frame: Bytes, version: i16) -> Option<R::Response> {
     let mut reader = Reader::new(frame);
     ResponseHeader::decode(&mut reader, R::API, version).ok()?;
     Message::decode(&mut reader, version).ok()
@@ -422,7 +422,7 @@ fn result(topic: &CreatableTopicResult) -> Result<CreatedTopic, TopicError> {
 
 /// The controller's response to a forwarded request. `applied_index` is the last metadata log entry
 /// that the controller has applied.
-pub(crate) fn respond(applied_index: u64, response: Option<&Response>) -> ForwardResponse {
+pub fn respond(applied_index: u64, response: Option<&Response>) -> ForwardResponse {
     let bytes = response.and_then(|response| response.frame.to_bytes().ok());
     let mute = response.map_or(Duration::ZERO, |response| response.mute);
     let code = if bytes.is_some() { ErrorCode::None } else { ErrorCode::UnknownServerError };
@@ -435,7 +435,7 @@ pub(crate) fn respond(applied_index: u64, response: Option<&Response>) -> Forwar
 }
 
 /// The response of a broker that is not the controller.
-pub(crate) fn not_controller() -> ForwardResponse {
+pub fn not_controller() -> ForwardResponse {
     ForwardResponse { error_code: ErrorCode::NotController.code(), ..ForwardResponse::default() }
 }
 

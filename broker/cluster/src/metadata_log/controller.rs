@@ -131,13 +131,13 @@ impl MetadataHandle {
         responded.await.map_err(|_| ChangeError::ShuttingDown)
     }
 
-    pub(crate) fn voters_edited_at(&self) -> Option<MonotonicMs> {
+    pub fn voters_edited_at(&self) -> Option<MonotonicMs> {
         *self.shared.voters_edited_at.lock()
     }
 
     /// Adds or removes a voter, and lists that among the events. The controller cannot remove
     /// itself, so it transfers its role instead.
-    pub(crate) async fn change_voter(
+    pub async fn change_voter(
         &self,
         change: VoterChange,
         reason: Option<String>,

@@ -99,7 +99,7 @@ pub(super) fn hosted_partitions(
 
 /// The epoch of a registered broker, and the lowest epoch that its logs can have stored unless they
 /// are new or an old copy.
-pub(crate) fn log_epochs(
+pub fn log_epochs(
     image: &MetadataImage,
     broker: BrokerId,
 ) -> (Option<BrokerEpoch>, Option<BrokerEpoch>) {

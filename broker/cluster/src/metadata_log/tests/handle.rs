@@ -13,7 +13,7 @@ use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_protocol::vocabulary::IncarnationId;
 
 use super::registration;
-use super::world::{MemoryHost, MemoryLog, with_metadata};
+use crate::metadata_log::testing::{MemoryHost, MemoryLog, with_metadata};
 use crate::metadata_log::{InternalTopic, MetadataHandle, ReconcileError, reconcile};
 
 fn topic(name: &str, partitions: i32) -> NewTopic {

@@ -1,49 +1,50 @@
-//! Metadata that runs with a log in memory and a host that records all calls.
+//! Metadata that runs with a log in memory and a host that records all calls. For tests.
+#![allow(clippy::unwrap_used, reason = "only tests use it")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use varve_controller::{NewTopic, PlanSettings};
+use varve_controller::{BrokerRegistration, NewTopic, PlanSettings};
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::{PartitionConfig, StaticConfig};
-use varve_metadata::{MetadataImage, decode_batch};
+use varve_metadata::{Endpoint, MetadataImage, decode_batch};
 use varve_partition::shard::{
     HostError, HostFuture, HostResults, HostedLog, PartitionHost, PartitionRole, RemovalCause,
     RemovedReplica,
 };
-use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_protocol::release::Release;
+use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, TopicIdPartition};
 use varve_replication::quorum::{
     HardState, LogEntry, Payload, Persist, QuorumOptions, QuorumSnapshot, RecoveredQuorum,
 };
 use varve_storage::LogConfig;
 
-use super::registration;
 use crate::metadata_log::store::{AppendError, QuorumLog, RecoveredMetadata};
 use crate::metadata_log::{MetadataHandle, MetadataOptions, NoTransport, OpenedMetadata};
 
 /// A log in memory. `fails` makes all later appends fail, and `is_full` rejects new entries.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct MemoryLog {
-    pub(crate) shared: Arc<Mutex<MemoryLogState>>,
+pub struct MemoryLog {
+    pub shared: Arc<Mutex<MemoryLogState>>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct MemoryLogState {
-    pub(crate) records: Vec<MetadataRecord>,
-    pub(crate) entries: Vec<LogEntry>,
-    pub(crate) hard_state: Option<HardState>,
-    pub(crate) syncs: usize,
-    pub(crate) fails: bool,
+pub struct MemoryLogState {
+    pub records: Vec<MetadataRecord>,
+    pub entries: Vec<LogEntry>,
+    pub hard_state: Option<HardState>,
+    pub syncs: usize,
+    pub fails: bool,
     /// Another part of the broker has found that the data directory has failed.
-    pub(crate) has_failed_directory: bool,
-    pub(crate) is_full: bool,
+    pub has_failed_directory: bool,
+    pub is_full: bool,
     /// This number of writes fail for lack of space, although it was reserved.
-    pub(crate) full_writes: usize,
+    pub full_writes: usize,
 }
 
 impl MemoryLog {
-    pub(crate) fn image(&self) -> MetadataImage {
+    pub fn image(&self) -> MetadataImage {
         let mut image = MetadataImage::default();
         image.apply_all(&self.shared.lock().records).unwrap();
         image
@@ -98,16 +99,16 @@ impl QuorumLog for MemoryLog {
 
 /// A host that only records calls. `rejects` makes the creation and deletion of logs fail.
 #[derive(Debug, Default)]
-pub(crate) struct MemoryHost {
-    pub(crate) logs: Mutex<BTreeMap<TopicIdPartition, Arc<LogConfig>>>,
-    pub(crate) rejects: Mutex<bool>,
+pub struct MemoryHost {
+    pub logs: Mutex<BTreeMap<TopicIdPartition, Arc<LogConfig>>>,
+    pub rejects: Mutex<bool>,
     /// The logs that received a role.
-    pub(crate) led: Mutex<BTreeSet<TopicIdPartition>>,
-    pub(crate) set_aside: Mutex<Vec<TopicIdPartition>>,
+    pub led: Mutex<BTreeSet<TopicIdPartition>>,
+    pub set_aside: Mutex<Vec<TopicIdPartition>>,
     /// The logs that were reported as missing.
-    pub(crate) missing: Mutex<Vec<TopicIdPartition>>,
+    pub missing: Mutex<Vec<TopicIdPartition>>,
     /// The most logs that were created or deleted by one call.
-    pub(crate) at_once_max: Mutex<usize>,
+    pub at_once_max: Mutex<usize>,
 }
 
 impl MemoryHost {
@@ -187,7 +188,7 @@ impl PartitionHost for MemoryHost {
 }
 
 /// Runs `script` with a topic `odd-a` of two partitions.
-pub(crate) fn with_topic<F: Future<Output = ()>>(script: impl FnOnce(MetadataHandle) -> F) {
+pub fn with_topic<F: Future<Output = ()>>(script: impl FnOnce(MetadataHandle) -> F) {
     with_metadata(&MemoryLog::default(), &Arc::new(MemoryHost::default()), async |handle| {
         let topic = NewTopic { partition_count: Some(2), ..NewTopic::named("odd-a") };
         handle.create_topics(vec![topic], false).await.unwrap().remove(0).unwrap();
@@ -196,7 +197,7 @@ pub(crate) fn with_topic<F: Future<Output = ()>>(script: impl FnOnce(MetadataHan
 }
 
 /// Runs `script` against metadata on `log` and `host`; ends it cleanly.
-pub(crate) fn with_metadata<F: Future<Output = ()>>(
+pub fn with_metadata<F: Future<Output = ()>>(
     log: &MemoryLog,
     host: &Arc<MemoryHost>,
     script: impl FnOnce(MetadataHandle) -> F,
@@ -205,7 +206,7 @@ pub(crate) fn with_metadata<F: Future<Output = ()>>(
 }
 
 /// Like [`with_metadata`], with settings from the broker's configuration file.
-pub(crate) fn with_metadata_of<F: Future<Output = ()>>(
+pub fn with_metadata_of<F: Future<Output = ()>>(
     log: &MemoryLog,
     host: &Arc<MemoryHost>,
     fixed: StaticConfig,
@@ -266,4 +267,19 @@ pub(crate) fn with_metadata_of<F: Future<Output = ()>>(
             tokio::join!(publisher, script);
         });
     });
+}
+
+pub(super) fn registration(id: i32, rack: Option<&str>) -> BrokerRegistration {
+    BrokerRegistration {
+        id: BrokerId(id),
+        incarnation: IncarnationId(u128::try_from(id).unwrap() + 7),
+        rack: rack.map(str::to_owned),
+        endpoints: vec![Endpoint {
+            listener: "kafka".to_owned(),
+            host: "127.0.0.1".to_owned(),
+            port: 9092,
+        }],
+        directory: DirectoryId(u128::try_from(id).unwrap() + 70),
+        release: Release::default(),
+    }
 }

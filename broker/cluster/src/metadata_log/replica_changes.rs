@@ -12,7 +12,7 @@ use super::handle::{MetadataHandle, MetadataUpdate};
 
 /// Counts what changes until the metadata ends. In-sync sets are counted by the partition's leader,
 /// elections by the controller, so that a sum over all brokers is right.
-pub(crate) async fn count_replica_changes(metadata: MetadataHandle, metrics: Arc<Metrics>) {
+pub async fn count_replica_changes(metadata: MetadataHandle, metrics: Arc<Metrics>) {
     use tokio::sync::broadcast::error::RecvError;
     let mut updates = metadata.subscribe();
     let mut known = metadata.image();

@@ -117,7 +117,7 @@ impl MetadataOptions {
 }
 
 /// The address that a listener registers.
-pub(crate) fn endpoint(listener: &str, advertised: Option<&str>, bound: SocketAddr) -> Endpoint {
+pub fn endpoint(listener: &str, advertised: Option<&str>, bound: SocketAddr) -> Endpoint {
     let advertised = advertised.and_then(|advertised| {
         let (host, port) = advertised.rsplit_once(':')?;
         // An IPv6 address is written in brackets before a port, and without them alone.

@@ -24,14 +24,14 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct ControllerClient {
+pub struct ControllerClient {
     metadata: MetadataHandle,
     /// `None` in a cluster of one broker.
     forwarder: Option<Arc<Forwarder>>,
 }
 
 /// A request in which a broker asks for a change.
-pub(crate) trait Edit: Request + Send + Sync {
+pub trait Edit: Request + Send + Sync {
     /// On the broker that receives the request from `sender`.
     fn decide(
         self,
@@ -47,12 +47,12 @@ pub(crate) trait Edit: Request + Send + Sync {
 }
 
 impl ControllerClient {
-    pub(crate) fn new(metadata: MetadataHandle, forwarder: Option<Arc<Forwarder>>) -> Self {
+    pub fn new(metadata: MetadataHandle, forwarder: Option<Arc<Forwarder>>) -> Self {
         Self { metadata, forwarder }
     }
 
     /// The connections to other brokers. `None` in a cluster of one broker.
-    pub(crate) fn peers(&self) -> Option<&Peers> {
+    pub fn peers(&self) -> Option<&Peers> {
         self.forwarder.as_deref().map(Forwarder::peers)
     }
 
@@ -60,7 +60,7 @@ impl ControllerClient {
     ///
     /// # Errors
     /// The controller's rejection. After REQUEST_TIMED_OUT, the change may still take effect.
-    pub(crate) async fn send<R: Edit>(&self, request: R) -> Result<R::Response, ErrorCode> {
+    pub async fn send<R: Edit>(&self, request: R) -> Result<R::Response, ErrorCode> {
         let metadata = &self.metadata;
         let is_done = |response: &_| R::applied_index(response) != Err(ErrorCode::NotController);
         let forwarded = match self.forwarder.as_ref().filter(|_| !metadata.is_controller()) {
@@ -85,7 +85,7 @@ impl ControllerClient {
 
     /// # Errors
     /// As [`Self::send`].
-    pub(crate) async fn edit_history(&self, edit: HistoryEdit) -> Result<(), ErrorCode> {
+    pub async fn edit_history(&self, edit: HistoryEdit) -> Result<(), ErrorCode> {
         self.send(AlterHistoryRequest { edit }).await.map(drop)
     }
 
@@ -93,7 +93,7 @@ impl ControllerClient {
     ///
     /// # Errors
     /// As [`Self::send`].
-    pub(crate) async fn edit_mirrors(
+    pub async fn edit_mirrors(
         &self,
         request: AlterMirrorsRequest,
         time_max: Duration,
@@ -105,10 +105,7 @@ impl ControllerClient {
 
     /// Moves the pointers of partitions that this broker leads. Returns one result for each. After an
     /// error, a commit may still have taken effect.
-    pub(crate) async fn commit_pointers(
-        &self,
-        commits: Vec<RemoteCommit>,
-    ) -> Vec<Result<(), ErrorCode>> {
+    pub async fn commit_pointers(&self, commits: Vec<RemoteCommit>) -> Vec<Result<(), ErrorCode>> {
         let count = commits.len();
         let own = self.metadata.broker_id();
         let broker_epoch = match self.peers() {

@@ -4,29 +4,14 @@
 mod cluster_settings;
 mod handle;
 mod store;
-pub(crate) mod world;
 
+use varve_controller::NewTopic;
 use varve_controller::plan::{PlanSettings, plan_create_topic, plan_register_broker};
-use varve_controller::{BrokerRegistration, NewTopic};
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
-use varve_metadata::{Delta, Endpoint, MetadataImage};
-use varve_protocol::release::Release;
-use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, TopicId};
+use varve_metadata::{Delta, MetadataImage};
+use varve_protocol::vocabulary::TopicId;
 
-pub(super) fn registration(id: i32, rack: Option<&str>) -> BrokerRegistration {
-    BrokerRegistration {
-        id: BrokerId(id),
-        incarnation: IncarnationId(u128::try_from(id).unwrap() + 7),
-        rack: rack.map(str::to_owned),
-        endpoints: vec![Endpoint {
-            listener: "kafka".to_owned(),
-            host: "127.0.0.1".to_owned(),
-            port: 9092,
-        }],
-        directory: DirectoryId(u128::try_from(id).unwrap() + 70),
-        release: Release::default(),
-    }
-}
+pub(super) use super::testing::registration;
 
 /// An image with brokers 1 to `brokers`, and topics `(name, partitions)` with ids 1, 2, 3 …
 pub(crate) fn image_with(brokers: i32, topics: &[(&str, i32)]) -> MetadataImage {

@@ -85,9 +85,9 @@ pub(super) struct MetadataState {
 /// The last messages of another member of the quorum.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Contact {
-    pub(crate) at: MonotonicMs,
+    pub at: MonotonicMs,
     /// The last message at a time when it had all committed entries.
-    pub(crate) caught_up_at: Option<MonotonicMs>,
+    pub caught_up_at: Option<MonotonicMs>,
 }
 
 /// A new image, and its difference from the previous one.
@@ -225,12 +225,12 @@ impl MetadataHandle {
     }
 
     /// A handle whose changes are listed in the history as those of this client.
-    pub(crate) fn acting_for(&self, actor: Actor) -> Self {
+    pub fn acting_for(&self, actor: Actor) -> Self {
         Self { actor: Some(Arc::new(actor)), ..self.clone() }
     }
 
     /// Triggers another attempt to create missing logs and delete removed ones, without waiting for it.
-    pub(crate) fn retry_logs(&self) {
+    pub fn retry_logs(&self) {
         self.shared.retry_due.notify_one();
     }
 
@@ -255,23 +255,23 @@ impl MetadataHandle {
     }
 
     /// Whether clients see this broker in the metadata: it is alive, or was until recently.
-    pub(crate) fn is_listed(&self, broker: &BrokerImage) -> bool {
+    pub fn is_listed(&self, broker: &BrokerImage) -> bool {
         self.shared.fenced_since.lock().is_listed(broker, clock::monotonic())
     }
 
-    pub(crate) fn fenced_since(&self) -> FencedSince {
+    pub fn fenced_since(&self) -> FencedSince {
         self.shared.fenced_since.lock().clone()
     }
 
-    pub(crate) fn loads(&self) -> &Mutex<Loads> {
+    pub fn loads(&self) -> &Mutex<Loads> {
         &self.shared.loads
     }
 
-    pub(crate) fn events(&self) -> &EventLog {
+    pub fn events(&self) -> &EventLog {
         &self.shared.events
     }
 
-    pub(crate) fn contact(&self, member: BrokerId) -> Option<Contact> {
+    pub fn contact(&self, member: BrokerId) -> Option<Contact> {
         self.shared.contacts.lock().get(&member).copied()
     }
 
@@ -282,16 +282,16 @@ impl MetadataHandle {
     }
 
     /// The time for everything that is stored; see [`ClusterClock::correct`].
-    pub(crate) fn now(&self) -> Now {
+    pub fn now(&self) -> Now {
         self.clock().correct(clock::both())
     }
 
-    pub(crate) fn lease(&self) -> &Arc<MetadataLease> {
+    pub fn lease(&self) -> &Arc<MetadataLease> {
         &self.shared.lease
     }
 
     /// Whether data may expire now: the wall clock is right, and the settings are current.
-    pub(crate) fn allows_expiry(&self) -> bool {
+    pub fn allows_expiry(&self) -> bool {
         let now = clock::both();
         self.clock().is_trusted(now) && self.lease().holds(now.monotonic)
     }

@@ -37,7 +37,7 @@ use varve_storage::{
 pub const METADATA_DIRECTORY: &str = "metadata";
 /// A snapshot is written after this many bytes of entries, or after the size of the last snapshot
 /// if that is larger. All snapshots together therefore cost no more than the entries.
-pub(crate) const SNAPSHOT_ENTRY_BYTES_MIN: u64 = 1 << 20;
+pub const SNAPSHOT_ENTRY_BYTES_MIN: u64 = 1 << 20;
 
 /// A durable log of the quorum's entries, its vote and a snapshot.
 pub trait QuorumLog: Send {
@@ -480,7 +480,7 @@ pub fn inspect_log<D: Disk>(disk: &D) -> Result<Option<InspectedLog>, OpenError>
 }
 
 /// Replaces whatever is left of the log by an empty one. Durable on return.
-pub(crate) fn set_log_aside<D: Disk>(
+pub fn set_log_aside<D: Disk>(
     disk: &D,
     owner: &LogOwner,
     now: TimestampMs,
@@ -494,18 +494,18 @@ pub(crate) fn set_log_aside<D: Disk>(
 }
 
 /// Whether an operator has marked the log as restored.
-pub(crate) fn is_marked_restored(disk: &impl Disk) -> std::io::Result<bool> {
+pub fn is_marked_restored(disk: &impl Disk) -> std::io::Result<bool> {
     has_file(disk, METADATA_DIRECTORY, RESTORED_FILE)
 }
 
 /// Keeps later starts from using this directory, until an operator marks it as restored. Durable on return.
 /// The mark is outside the directory of the log, which a start replaces if it is unreadable.
-pub(crate) fn mark_replaced(disk: &impl Disk) -> std::io::Result<()> {
+pub fn mark_replaced(disk: &impl Disk) -> std::io::Result<()> {
     disk.open(REPLACED_FILE, OpenMode::Replace)?;
     disk.sync_dir("")
 }
 
-pub(crate) fn is_marked_replaced(disk: &impl Disk) -> Result<bool, OpenError> {
+pub fn is_marked_replaced(disk: &impl Disk) -> Result<bool, OpenError> {
     has_file(disk, "", REPLACED_FILE)
         .map_err(|source| EntryLogError::Io { path: REPLACED_FILE.to_owned(), source }.into())
 }

@@ -10,9 +10,9 @@ use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::StaticConfig;
 use varve_protocol::vocabulary::TopicId;
 
-use super::world::{MemoryHost, MemoryLog, with_metadata_of};
 use super::{apply, image_with};
 use crate::metadata_log::MetadataHandle;
+use crate::metadata_log::testing::{MemoryHost, MemoryLog, with_metadata_of};
 
 /// A broker whose file lacked the unlimited retention of the others deleted their records.
 #[test]
