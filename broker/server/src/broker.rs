@@ -31,6 +31,7 @@ use varve_runtime::turns::Turns;
 use varve_runtime::vitals::Vitals;
 use varve_runtime::{Executor, clock};
 use varve_sabotage::{self as sabotage, Sabotage};
+use varve_security::Security;
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
 use crate::budgets::StateBudgets;
@@ -46,7 +47,6 @@ use crate::mirroring::Mirrors;
 use crate::relay_links::Relays;
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
-use crate::security::Security;
 use crate::share::ShareLeader;
 
 /// A broker without a lease for this long has lost its controller. An election takes less time.

@@ -8,8 +8,8 @@ use varve_net::listener::{Tls, TlsFiles, warn_if_readable};
 use varve_net::peers::{PeerTransport, PeerTrust};
 use varve_protocol::codec::Secret;
 use varve_protocol::vocabulary::BrokerId;
+use varve_security::{PrincipalRules, Provider, SecurityFiles};
 
-use crate::security::{PrincipalRules, Provider, SecurityFiles};
 use crate::start_error::StartError;
 
 /// Checks the files of a configuration, as a start does.

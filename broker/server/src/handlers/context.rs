@@ -14,11 +14,11 @@ use varve_protocol::history::Actor;
 use varve_protocol::quota::QuotaKey;
 use varve_runtime::clock;
 use varve_runtime::memory::{Memory, RequestCharge, ResponseReservation, Share};
+use varve_security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
 
 use super::quota_wait::QUOTA_CREDIT;
 use crate::broker::Broker;
 use crate::connections::ClientConnection;
-use crate::security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
 
 /// How often a long poll that holds memory checks whether other requests need it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);

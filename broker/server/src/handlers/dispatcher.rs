@@ -29,6 +29,7 @@ use varve_runtime::clock;
 use varve_runtime::memory::{Memory, Share};
 use varve_runtime::metrics::{Phase, RejectReason, TransportKind, UserMetrics};
 use varve_runtime::turns::CallQueue;
+use varve_security::{Caller, Gate, Login, Principal, quota_client_id};
 
 use super::cluster::api_versions;
 use super::context::RequestContext;
@@ -39,7 +40,6 @@ use super::records::produce::{self, StartedProduce};
 use super::records::relay::{self, RelayedProduce};
 use super::session::Session;
 use crate::broker::Broker;
-use crate::security::{Caller, Gate, Login, Principal, quota_client_id};
 
 /// The limit for the tagged fields of one request. Clients send a few at most.
 const TAGS_MAX: usize = 10_000;
@@ -872,9 +872,9 @@ mod tests {
     use varve_cluster::metadata_log::testing::with_topic;
     use varve_protocol::messages::DeleteTopicsRequest;
     use varve_protocol::messages::delete_topics::DeleteTopicState;
+    use varve_security::{AclMode, Security};
 
     use super::*;
-    use crate::security::{AclMode, Security};
 
     /// Regression: brokers forwarded large requests of a user without any right to the controller.
     #[test]

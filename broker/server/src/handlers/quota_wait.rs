@@ -12,8 +12,7 @@ use bytes::Bytes;
 use varve_net::listener::FrameStart;
 use varve_protocol::quota::QuotaKey;
 use varve_protocol::wire::{ApiKey, Field, Reader, RequestHeader};
-
-use crate::security::{Caller, QuotaReservation};
+use varve_security::{Caller, QuotaReservation};
 
 /// A request waits before it is read only if its user is further above a quota than this. Until
 /// then, clients get a response that tells them to wait (KIP-219).

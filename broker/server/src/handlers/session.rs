@@ -14,12 +14,12 @@ use varve_protocol::messages::{
 };
 use varve_runtime::clock;
 use varve_runtime::metrics::NamedConnection;
+use varve_security::{Login, SaslReply, Security};
 
 use super::leader_wait::Repetitions;
 use super::quota_wait::{QuotaWait, WaitingRequest, quota_of};
 use super::records::relay::Routes;
 use crate::connections::ClientConnection;
-use crate::security::{Login, SaslReply, Security};
 
 #[derive(Debug)]
 pub(crate) struct Session {

@@ -9,8 +9,7 @@ use varve_config::BrokerConfig;
 use varve_net::listener::PeerCertificate;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::codec::Secret;
-
-use crate::security::{
+use varve_security::{
     AuthPolicy, Authentication, Caller, Gate, Principal, Proof, Refusal, Security,
 };
 

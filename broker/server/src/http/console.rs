@@ -14,13 +14,13 @@ use varve_controller::overview::ClusterOverview;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::scram::Credential;
 use varve_runtime::clock;
+use varve_security::{AuthPolicy, CONSOLE_LISTENER, Caller, Gate, Principal, Proof};
 
 use super::access::{Admitted, Credentials, Viewer, Visitor};
 use super::cluster::overview_with_reports;
 use super::monitored_broker::MonitoredBroker;
 use super::tunnel;
 use crate::broker::Broker;
-use crate::security::{AuthPolicy, CONSOLE_LISTENER, Caller, Gate, Principal, Proof};
 
 /// The broker, for one request to the console.
 #[derive(Clone)]

@@ -11,10 +11,10 @@ use varve_protocol::ApiKey;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::ForwardRequest;
 use varve_protocol::vocabulary::BrokerId;
+use varve_security::Caller;
 
 use crate::broker::Broker;
 use crate::handlers::handle_forwarded;
-use crate::security::Caller;
 
 const BUFFER_BYTES: usize = 64 << 10;
 const REQUEST_BYTES_MAX: usize = 16 << 20;

@@ -12,11 +12,11 @@ use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::metrics::{Durations, Phase, RejectReason};
 use varve_runtime::vitals::FinishedSyncs;
 use varve_runtime::{clock, spawn};
+use varve_security::incidents::INCIDENTS_MAX;
 use varve_storage::{Disk, VolumeTraffic};
 
 use crate::broker::Broker;
 use crate::history::{LagRow, NameHash, Traffic};
-use crate::incidents::INCIDENTS_MAX;
 use crate::lag::Measurement;
 
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -12,8 +12,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use varve_config::BrokerConfig;
-
-use crate::security::Audit;
+use varve_security::Audit;
 
 /// A crash loses the events of this time.
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);

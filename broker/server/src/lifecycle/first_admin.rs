@@ -13,10 +13,10 @@ use varve_protocol::messages::{
 use varve_protocol::scram::ScramMechanism;
 use varve_protocol::wire::Request;
 use varve_runtime::random;
+use varve_security::AclMode;
 
 use crate::broker::Broker;
 use crate::handlers::handle_forwarded;
-use crate::security::AclMode;
 
 const ADMIN: &str = "admin";
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -11,13 +11,13 @@ use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicIdPartition};
 use varve_runtime::metrics::{Exposition, Kind, Metrics};
 use varve_runtime::vitals::Vitals;
 use varve_runtime::{BoxFuture, clock, spawn};
+use varve_security::AclMode;
 
 use crate::broker::Broker;
 use crate::http::{
     self, Detail, FollowerGauge, Gauges, Health, MonitoredBroker, PartitionGauges, Rejection,
     Viewer, Visitor,
 };
-use crate::security::AclMode;
 
 /// The data source of the HTTP port. `broker` is set at the end of the start.
 #[derive(Debug)]

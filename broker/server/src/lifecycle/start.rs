@@ -42,6 +42,7 @@ use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn::{self, Tasks, Thread};
 use varve_runtime::turns::Turns;
 use varve_runtime::{Resources, ThreadKind, clock, random, with_environment};
+use varve_security::Security;
 use varve_storage::config::{CompactionMemory, SEGMENT_MEMORY_BYTES, ShardOptions};
 use varve_storage::{DataDir, Disk, RESERVE_BYTES, SpaceLimits};
 use varve_tier::{Bucket, TierLimits};
@@ -69,7 +70,6 @@ use crate::relay_links::Relays;
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::secrets::Secrets;
-use crate::security::Security;
 use crate::share::{ShareContext, ShareLeader};
 use crate::start_error::{JoinError, StartError};
 

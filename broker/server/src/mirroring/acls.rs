@@ -6,10 +6,10 @@ use varve_mirror::{Failure, Source, choose_acls};
 use varve_protocol::acl::{Acl, Permission, ResourceType};
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
 use varve_protocol::mirror::MirrorSource;
+use varve_security::AclMode;
 
 use super::edits::commit_edits;
 use crate::broker::Broker;
-use crate::security::AclMode;
 
 /// In each list of one edit.
 const ACL_CHANGES_MAX: usize = 10_000;

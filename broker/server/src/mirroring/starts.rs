@@ -17,12 +17,12 @@ use varve_protocol::messages::describe_mirrors::{MirrorDescription, MirrorPartit
 use varve_protocol::messages::manage_mirrors::{MirrorAction, MirrorFinding, TOPICS_MAX};
 use varve_protocol::mirror::{MirrorOptions, MirrorRule, MirrorSource, Promotion};
 use varve_protocol::vocabulary::TopicId;
+use varve_security::AclMode;
 
 use super::acls::{is_of_topic, plan_first_acls};
 use super::edits::commit_edits;
 use super::settings::remove_rejected;
 use crate::broker::Broker;
-use crate::security::AclMode;
 
 /// A check connects to all brokers of a source at once.
 const SOURCE_BROKERS_MAX: usize = 1_000;

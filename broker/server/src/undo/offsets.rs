@@ -15,10 +15,10 @@ use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_protocol::messages::{RestoreOffsetsRequest, RestoreOffsetsResponse};
 use varve_protocol::vocabulary::Now;
 use varve_sabotage::{self as sabotage, Sabotage};
+use varve_security::Denial;
 
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
-use crate::security::Denial;
 
 /// How long a commit waits for the history, if it may come from a consumer.
 const COMMIT_WAIT: Duration = Duration::from_secs(1);

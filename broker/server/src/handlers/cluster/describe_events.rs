@@ -12,10 +12,10 @@ use varve_protocol::history::{Action, AdminOperation, OperationState, TopicOffse
 use varve_protocol::messages::describe_events::{DescribedEvent, DescribedOperation, Subject};
 use varve_protocol::messages::purge::PurgeScope;
 use varve_protocol::messages::{DescribeEventsRequest, DescribeEventsResponse};
+use varve_security::Gate;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::Gate;
 
 /// The events in one response.
 const EVENTS_MAX: usize = 10_000;

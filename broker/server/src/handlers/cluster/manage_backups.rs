@@ -17,13 +17,13 @@ use varve_protocol::messages::manage_backups::{
 use varve_protocol::messages::{ManageBackupsRequest, ManageBackupsResponse};
 use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition};
 use varve_runtime::clock;
+use varve_security::Caller;
 use varve_tier::RemotePartition;
 
 use crate::broker::Broker;
 use crate::handlers::admin_events::add_events;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::remote::Tier;
-use crate::security::Caller;
 use crate::tiering::{
     BackupError, RestoreOptions, TopicOrder, accept_empty_bucket, back_up_now, check_topic,
     check_usable, find_topic, list_backups, reclaim_bucket, restore, restore_topic, verify,

@@ -21,12 +21,12 @@ use varve_protocol::messages::{
 };
 use varve_protocol::mirror::Promotion;
 use varve_protocol::release::ClusterVersion;
+use varve_security::{AclMode, Denial};
 
 use crate::broker::Broker;
 use crate::handlers::admin_events::add_events;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::mirroring::{Plan, describe, finding, plan_rules, plan_starts, sync_now};
-use crate::security::{AclMode, Denial};
 
 /// Together, these end before a client's default timeout.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);

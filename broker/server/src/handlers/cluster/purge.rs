@@ -8,11 +8,11 @@ use varve_protocol::acl::Operation::{Alter, Delete};
 use varve_protocol::acl::Resource;
 use varve_protocol::messages::purge::PurgeScope;
 use varve_protocol::messages::{PurgeRequest, PurgeResponse};
+use varve_security::{Denial, Gate};
 
 use super::undo_operation::{check_operation_rights, find_operation};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Denial, Gate};
 use crate::tiering::may_have_former_topics;
 
 impl Handler for PurgeRequest {

@@ -15,12 +15,12 @@ use varve_protocol::history::{
 };
 use varve_protocol::messages::{UndoOperationRequest, UndoOperationResponse};
 use varve_protocol::vocabulary::TopicId;
+use varve_security::{Denial, Gate};
 
 use super::describe_events::is_shown;
 use crate::broker::Broker;
 use crate::handlers::permissions::on_value;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::{Denial, Gate};
 use crate::undo::restore_offsets;
 
 impl Handler for UndoOperationRequest {

@@ -4,10 +4,10 @@ use varve_metadata::topic_config::REMOTE_URL;
 use varve_protocol::acl::Operation::{self, Alter, AlterConfigs, Describe, DescribeConfigs};
 use varve_protocol::acl::{Resource, ResourceType};
 use varve_protocol::messages::*;
+use varve_security::{Denial, Gate};
 
 use super::verdict::{Permissions, Verdict, take_denied, unchecked_requests, whole_requests};
 use crate::handlers::context::RequestContext;
-use crate::security::{Denial, Gate};
 
 unchecked_requests! {
     ApiVersionsRequest: "nothing, not even a login";

@@ -11,12 +11,12 @@ use varve_protocol::messages::offset_fetch::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use varve_protocol::messages::*;
+use varve_security::{Denial, Gate};
 
 use super::hidden_topics::{Layout, UserData, hide_topics};
 use super::verdict::{Permissions, Verdict, take_denied, whole_requests};
 use crate::handlers::context::RequestContext;
 use crate::handlers::repeats::retain_first;
-use crate::security::{Denial, Gate};
 
 whole_requests! {
     HeartbeatRequest: "Read Group", Read, |request| Resource::group(&request.group_id);

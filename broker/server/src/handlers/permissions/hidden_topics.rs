@@ -7,8 +7,7 @@
 use bytes::Bytes;
 use varve_protocol::acl::{Operation, Resource};
 use varve_runtime::spawn;
-
-use crate::security::Gate;
+use varve_security::Gate;
 
 /// Checking the names in more bytes would delay the other connections of a thread.
 const INLINE_BYTES_MAX: usize = 16 << 10;

@@ -17,7 +17,7 @@ pub(crate) use cluster::on_value;
 pub(crate) use verdict::{Permissions, Verdict};
 
 #[cfg(doc)]
-use crate::security::Gate;
+use varve_security::Gate;
 
 macro_rules! table {
     (clients {

@@ -10,11 +10,11 @@ use varve_protocol::messages::create_topics::{CreatableTopic, CreatableTopicResu
 use varve_protocol::messages::delete_topics::{DeletableTopicResult, DeleteTopicState};
 use varve_protocol::messages::*;
 use varve_protocol::vocabulary::TopicId;
+use varve_security::{Denial, Gate};
 
 use super::verdict::{Permissions, Verdict, take_denied, unchecked_requests};
 use crate::handlers::context::RequestContext;
 use crate::response_cache::EncodedResponse;
-use crate::security::{Denial, Gate};
 
 unchecked_requests! {
     ProduceRequest: "Write Topic. Write TransactionalId if a batch is transactional. ClusterAction Cluster for internal topics";

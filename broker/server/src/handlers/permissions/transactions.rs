@@ -7,10 +7,10 @@ use varve_protocol::acl::Resource;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::*;
 use varve_protocol::vocabulary::PartitionIndex;
+use varve_security::{Denial, Gate};
 
 use super::verdict::{Permissions, Verdict, take_denied, whole_requests};
 use crate::handlers::context::RequestContext;
-use crate::security::{Denial, Gate};
 
 whole_requests! {
     EndTxnRequest: "Write TransactionalId", Write, |request| Resource::transactional_id(&request.transactional_id);

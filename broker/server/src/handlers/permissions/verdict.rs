@@ -1,9 +1,9 @@
 //! The result of the authorization of a request.
 
 use varve_protocol::wire::Request;
+use varve_security::{Denial, Gate};
 
 use crate::handlers::context::RequestContext;
-use crate::security::{Denial, Gate};
 
 /// Nothing here has a default, so no API can be added without a decision about its permissions.
 pub(crate) trait Permissions<Response = <Self as Request>::Response>: Request {

@@ -27,10 +27,10 @@ use varve_protocol::vocabulary::{
 use varve_protocol::wire::RecordSet;
 use varve_runtime::{clock, random};
 use varve_sabotage::{self as sabotage, Sabotage};
+use varve_security::Gate;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::Gate;
 
 /// Memory per partition until the response is written, without its records.
 const PARTITION_BYTES: usize = 1_024;

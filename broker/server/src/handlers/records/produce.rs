@@ -38,13 +38,13 @@ use varve_protocol::vocabulary::{
 use varve_runtime::metrics::CrcSource;
 use varve_runtime::{clock, spawn};
 use varve_sabotage::{self as sabotage, Sabotage};
+use varve_security::Denial;
 use varve_storage::config::{CompactionMemory, LogConfig};
 use varve_storage::{AppendError, AppendOrigin};
 
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
 use crate::handlers::transactions::{NotAppended, ProducedBatches, StartedBatches};
-use crate::security::Denial;
 
 /// The first version whose clients support zstd.
 const ZSTD_VERSION_MIN: i16 = 7;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::*;
 use varve_protocol::wire::Request;
+use varve_security::Principal;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::Principal;
 
 macro_rules! failing {
     ($($request:ty: $error:expr $(, $field:ident: $value:expr)*;)*) => {$(

@@ -2,11 +2,11 @@
 
 use varve_controller::{Change, SecurityError};
 use varve_protocol::error_code::ErrorCode;
+use varve_security::{AclMode, Denial};
 
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
 use crate::handlers::message::message;
-use crate::security::{AclMode, Denial};
 
 /// The result of one item.
 pub(super) type ItemResult<T> = Result<T, Denial>;

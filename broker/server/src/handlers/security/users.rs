@@ -14,11 +14,11 @@ use varve_protocol::messages::describe_user_scram_credentials::{
     DescribeUserScramCredentialsResult,
 };
 use varve_protocol::scram::{Credential, ScramMechanism};
+use varve_security::Denial;
 
 use super::items::{ItemResult, finish, rejected, require_other, submit_each};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::Denial;
 
 /// Each user once. A user that the request names twice gets an error.
 fn once_each<T>(

@@ -14,11 +14,11 @@ use varve_protocol::messages::describe_topic_partitions::{
 };
 use varve_protocol::messages::metadata::MetadataResponsePartition;
 use varve_protocol::vocabulary::{PartitionIndex, TopicId};
+use varve_security::Gate;
 
 use super::metadata::describe_partition;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::security::Gate;
 
 /// The maximum number of partitions per response. Same as Kafka's default of
 /// `max.request.partition.size.limit`.

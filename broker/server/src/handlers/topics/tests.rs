@@ -17,11 +17,11 @@ use varve_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequ
 use varve_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use varve_protocol::vocabulary::TopicId;
 use varve_protocol::wire::decode_body;
+use varve_security::Gate;
 
 use super::{create_partitions, create_topics, delete_topics, metadata};
 use crate::handlers::RequestContext;
 use crate::response_cache::ResponseCache;
-use crate::security::Gate;
 
 fn creatable(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableTopic {
     let name = name.to_owned();

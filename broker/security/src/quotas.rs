@@ -17,10 +17,10 @@ const BUCKETS_MAX: usize = 20_000;
 /// How often full buckets may be removed to make room.
 const SWEEP_INTERVAL_MS: i64 = 1_000;
 /// As in Kafka, processor time and new connections are throttled for at most this long.
-pub(crate) const SHORT_THROTTLE_MAX: Duration = Duration::from_secs(1);
+pub const SHORT_THROTTLE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct Quotas {
+pub struct Quotas {
     /// Held while one bucket changes.
     state: Mutex<Buckets>,
 }
@@ -33,7 +33,7 @@ struct Buckets {
 
 impl Quotas {
     /// Counts `amount` for a client. Returns how long it is over its quota afterwards.
-    pub(crate) fn charge(
+    pub fn charge(
         &self,
         image: &SecurityImage,
         (key, client): (QuotaKey, &QuotaEntity),

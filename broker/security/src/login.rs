@@ -22,7 +22,7 @@ const FAILURE_DELAY: Duration = Duration::from_millis(100);
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct Login {
+pub struct Login {
     auth_policy: AuthPolicy,
     mechanisms: Vec<Mechanism>,
     certificate: PeerCertificate,
@@ -65,14 +65,14 @@ struct SaslSession {
 
 /// The response to a SASL message.
 #[derive(Debug, Default)]
-pub(crate) struct SaslReply {
-    pub(crate) message: Secret,
+pub struct SaslReply {
+    pub message: Secret,
     /// After the last message: how long the session lasts. `None` is unlimited.
-    pub(crate) lifetime: Option<Duration>,
+    pub lifetime: Option<Duration>,
 }
 
 impl Login {
-    pub(crate) fn new(
+    pub fn new(
         listener: &KafkaListenerConfig,
         anonymous: Caller,
         certificate: PeerCertificate,
@@ -105,7 +105,7 @@ impl Login {
     }
 
     /// The login of a console user, which another broker may have checked.
-    pub(crate) fn of_console(caller: Arc<Caller>) -> Self {
+    pub fn of_console(caller: Arc<Caller>) -> Self {
         Self {
             auth_policy: AuthPolicy::default(),
             mechanisms: Vec::new(),
@@ -117,29 +117,29 @@ impl Login {
         }
     }
 
-    pub(crate) fn caller(&self) -> &Arc<Caller> {
+    pub fn caller(&self) -> &Arc<Caller> {
         &self.caller
     }
 
-    pub(crate) fn is_admitted(&self) -> bool {
+    pub fn is_admitted(&self) -> bool {
         self.is_admitted
     }
 
-    pub(crate) fn mechanisms(&self) -> &[Mechanism] {
+    pub fn mechanisms(&self) -> &[Mechanism] {
         &self.mechanisms
     }
 
-    pub(crate) fn expires_at(&self) -> Option<Instant> {
+    pub fn expires_at(&self) -> Option<Instant> {
         self.session.as_ref()?.expires_at
     }
 
     /// Whether the next frame is a SASL message without a header.
-    pub(crate) fn expects_bare_message(&self) -> bool {
+    pub fn expects_bare_message(&self) -> bool {
         matches!(self.stage, Stage::Exchange { is_bare: true, .. })
     }
 
     /// A request other than those of SASL has arrived. The error is the reason to close the connection.
-    pub(crate) fn on_request(&mut self, is_api_versions: bool, now: Instant) -> Result<(), String> {
+    pub fn on_request(&mut self, is_api_versions: bool, now: Instant) -> Result<(), String> {
         let reason = match &self.stage {
             Stage::Start if is_api_versions => return Ok(()),
             Stage::Failed(reason) => return Err(reason.clone()),
@@ -159,7 +159,7 @@ impl Login {
         Err(reason.to_owned())
     }
 
-    pub(crate) fn on_handshake(&mut self, name: &str, is_bare: bool, now: Instant) -> ErrorCode {
+    pub fn on_handshake(&mut self, name: &str, is_bare: bool, now: Instant) -> ErrorCode {
         let renewed = match (&self.stage, &mut self.session) {
             (Stage::Start, _) => None,
             (Stage::Ready, Some(session))
@@ -189,7 +189,7 @@ impl Login {
     }
 
     /// Handles a SASL message. No other request of the connection may be read meanwhile.
-    pub(crate) async fn on_message(
+    pub async fn on_message(
         login: &Mutex<Self>,
         message: Secret,
     ) -> Result<SaslReply, (ErrorCode, String)> {
@@ -217,7 +217,7 @@ impl Login {
     }
 
     /// Whether the connection may stay open. An expired session may, because it can be renewed.
-    pub(crate) fn check(&mut self, has_responded: bool) -> Result<(), String> {
+    pub fn check(&mut self, has_responded: bool) -> Result<(), String> {
         if let (Stage::Failed(reason), true) = (&self.stage, has_responded) {
             return Err(reason.clone());
         }

@@ -15,10 +15,10 @@ use varve_runtime::turns::CallQueue;
 const CALLS_PER_PROCESSOR: usize = 4;
 
 #[derive(Debug)]
-pub(crate) struct Tenant {
-    pub(crate) share: Share,
-    pub(crate) calls: Arc<CallQueue>,
-    pub(crate) metrics: Arc<UserMetrics>,
+pub struct Tenant {
+    pub share: Share,
+    pub calls: Arc<CallQueue>,
+    pub metrics: Arc<UserMetrics>,
 }
 
 /// The users and the addresses that are connected.
@@ -28,10 +28,10 @@ pub(crate) struct Tenants {
     /// Locked for a lookup.
     connected: Mutex<Connected>,
     processors: usize,
-    pub(crate) users: UserRegistry,
+    pub users: UserRegistry,
     /// For clients before their login, and those without one on a broker that has logins. It has no
     /// share, so that a stranger with many addresses cannot take those of the users.
-    pub(crate) anonymous: Arc<Tenant>,
+    pub anonymous: Arc<Tenant>,
 }
 
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ struct Connected {
 }
 
 impl Tenants {
-    pub(crate) fn new(shares_bytes_max: u64, processors: usize) -> Self {
+    pub fn new(shares_bytes_max: u64, processors: usize) -> Self {
         let calls = CallQueue::new(CALLS_PER_PROCESSOR * processors);
         let users = UserRegistry::default();
         let metrics = users.user("ANONYMOUS");
@@ -55,7 +55,7 @@ impl Tenants {
         }
     }
 
-    pub(crate) fn of(&self, user: &str) -> Arc<Tenant> {
+    pub fn of(&self, user: &str) -> Arc<Tenant> {
         self.find_or_add(Owner::Principal(format!("{USER_PREFIX}{user}").into()), || Tenant {
             share: self.shares.add(),
             calls: CallQueue::new(CALLS_PER_PROCESSOR * self.processors),
@@ -65,7 +65,7 @@ impl Tenants {
 
     /// All addresses take turns in one [`CallQueue`], so many of them delay heartbeats no longer than
     /// one.
-    pub(crate) fn of_address(&self, address: IpAddr) -> Arc<Tenant> {
+    pub fn of_address(&self, address: IpAddr) -> Arc<Tenant> {
         self.find_or_add(Owner::of_address(address), || Tenant {
             share: self.shares.add_for_address(),
             calls: Arc::clone(&self.anonymous.calls),

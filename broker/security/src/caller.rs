@@ -19,11 +19,11 @@ use super::authority::{AclMode, Proof, Refusal, Security};
 use super::tenants::Tenant;
 
 /// Stands for the listener of a console user. No listener can have this name.
-pub(crate) const CONSOLE_LISTENER: &str = "/ui";
+pub const CONSOLE_LISTENER: &str = "/ui";
 
 /// No name can make a client a broker, or anonymous.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Principal {
+pub enum Principal {
     /// A broker that sends a request of its own.
     Broker,
     Anonymous,
@@ -33,7 +33,7 @@ pub(crate) enum Principal {
 
 impl Principal {
     /// As ACLs write it.
-    pub(crate) fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         match self {
             Self::Broker => "Broker",
             Self::Anonymous => ANONYMOUS,
@@ -44,25 +44,25 @@ impl Principal {
 
 /// It belongs to a connection, or to a request that another broker has forwarded.
 #[derive(Debug)]
-pub(crate) struct Caller {
-    pub(crate) security: Arc<Security>,
-    pub(crate) principal: Principal,
+pub struct Caller {
+    pub security: Arc<Security>,
+    pub principal: Principal,
     /// From a verified token, without a prefix.
     roles: Vec<String>,
-    pub(crate) host: IpAddr,
-    pub(crate) listener: Arc<str>,
+    pub host: IpAddr,
+    pub listener: Arc<str>,
     /// The mode of the broker that has forwarded the request.
     mode_min: AclMode,
     /// `None` for a forwarded request, which the limits of another broker have admitted.
-    pub(crate) tenant: Option<Arc<Tenant>>,
+    pub tenant: Option<Arc<Tenant>>,
     /// The client for which another broker sends a request of its own.
-    pub(crate) caused_by: Option<Arc<Actor>>,
+    pub caused_by: Option<Arc<Actor>>,
     /// Another broker has passed these batches on, and has applied the ACLs and the quotas.
-    pub(crate) is_relayed: bool,
+    pub is_relayed: bool,
 }
 
 impl Caller {
-    pub(crate) fn anonymous(security: &Arc<Security>, listener: Arc<str>, host: IpAddr) -> Self {
+    pub fn anonymous(security: &Arc<Security>, listener: Arc<str>, host: IpAddr) -> Self {
         let security = Arc::clone(security);
         let host = host.to_canonical();
         let principal = Principal::Anonymous;
@@ -82,7 +82,7 @@ impl Caller {
 
     /// The client of a new connection to a listener. If no listener has logins, its address takes the
     /// place of the user.
-    pub(crate) fn connected(security: &Arc<Security>, listener: Arc<str>, host: IpAddr) -> Self {
+    pub fn connected(security: &Arc<Security>, listener: Arc<str>, host: IpAddr) -> Self {
         let mut caller = Self::anonymous(security, listener, host);
         if !security.config.listeners.authenticate() {
             caller.tenant = Some(security.tenants.of_address(host));
@@ -101,14 +101,14 @@ impl Caller {
     }
 
     /// Adds a failed login to the audit log.
-    pub(crate) fn on_refused(&self, method: &'static str, refusal: &Refusal) {
+    pub fn on_refused(&self, method: &'static str, refusal: &Refusal) {
         let principal = Event::cut(&format!("{USER_PREFIX}{}", refusal.user));
         let event = self.event(method, Outcome::Failed, "", &refusal.reason);
         self.security.audit.record(Event { principal, ..event });
     }
 
     /// The client of a forwarded request. The stricter mode of the two brokers applies.
-    pub(crate) fn of_forwarded(security: &Arc<Security>, request: &ForwardRequest) -> Self {
+    pub fn of_forwarded(security: &Arc<Security>, request: &ForwardRequest) -> Self {
         let host = request.peer_host.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         let own = Self::anonymous(security, request.listener.as_str().into(), host);
         let principal = match request.principal.as_str() {
@@ -132,7 +132,7 @@ impl Caller {
     }
 
     /// Whom the state and the work of its requests are charged to.
-    pub(crate) fn owner(&self) -> Owner {
+    pub fn owner(&self) -> Owner {
         match &self.principal {
             Principal::Broker => Owner::Unknown,
             Principal::Anonymous => Owner::of_address(self.host),
@@ -140,18 +140,18 @@ impl Caller {
         }
     }
 
-    pub(crate) fn mode(&self) -> AclMode {
+    pub fn mode(&self) -> AclMode {
         if self.is_relayed { AclMode::Off } else { self.mode_min.max(self.security.acl_mode()) }
     }
 
     /// Whether this is the administrator `user`.
-    pub(crate) fn is_administrator(&self, user: &str) -> bool {
+    pub fn is_administrator(&self, user: &str) -> bool {
         self.principal.as_str().strip_prefix(USER_PREFIX) == Some(user)
             && self.security.metadata.load().security().has_role(user, ADMINISTRATORS)
     }
 
     /// A request to forward, without its frame.
-    pub(crate) fn envelope(&self) -> ForwardRequest {
+    pub fn envelope(&self) -> ForwardRequest {
         ForwardRequest {
             listener: self.listener.to_string(),
             principal: self.principal.as_str().to_owned(),
@@ -173,7 +173,7 @@ impl Caller {
     }
 
     /// Whether this client has no login, and could not administer a cluster with the ACLs of `image`.
-    pub(crate) fn is_locked_out_by(&self, image: &MetadataImage) -> bool {
+    pub fn is_locked_out_by(&self, image: &MetadataImage) -> bool {
         let super_users = &self.security.config.security.super_users;
         let requester =
             Requester { principal: ANONYMOUS, token_roles: &[], host: self.host, super_users };
@@ -198,7 +198,7 @@ impl Caller {
     }
 
     /// Counts `amount` against a quota. Returns how long the client is over it afterwards.
-    pub(crate) fn charge(&self, client_id: &str, key: QuotaKey, amount: f64) -> Duration {
+    pub fn charge(&self, client_id: &str, key: QuotaKey, amount: f64) -> Duration {
         let image = self.security.metadata.load();
         // The first broker has counted the bytes of a relayed batch. Each broker counts its own time.
         if !image.security().has_quota(key)
@@ -225,7 +225,7 @@ impl Caller {
         over
     }
 
-    pub(crate) fn warn_of_overdue_request(&self, key: QuotaKey) {
+    pub fn warn_of_overdue_request(&self, key: QuotaKey) {
         if let Some(suppressed) = self.security.quota_log_limit.check(&key, clock::monotonic()) {
             tracing::warn!(
                 principal = self.principal.as_str(),
@@ -237,7 +237,7 @@ impl Caller {
         }
     }
 
-    pub(crate) fn quota(&self, client_id: &str, key: QuotaKey) -> Option<f64> {
+    pub fn quota(&self, client_id: &str, key: QuotaKey) -> Option<f64> {
         let image = self.security.metadata.load();
         let security = Some(image.security()).filter(|security| security.has_quota(key))?;
         security.quota(key, &self.quota_entity(client_id)).map(|(rate, _)| rate)
@@ -270,26 +270,26 @@ impl Caller {
 }
 
 /// The part of a client ID that selects its quota. No quota has a longer name.
-pub(crate) fn quota_client_id(client_id: &str) -> &str {
+pub fn quota_client_id(client_id: &str) -> &str {
     &client_id[..client_id.ceil_char_boundary(varve_controller::NAME_BYTES_MAX + 1)]
 }
 
 /// Counts a Produce request against its user's quota before it is read, until this is dropped. So
 /// its connections wait behind each other, and do not all pass at the same moment.
 #[derive(Debug)]
-pub(crate) struct QuotaReservation {
+pub struct QuotaReservation {
     caller: Arc<Caller>,
     client_id: String,
     bytes: f64,
     /// How long the user was over its quota without this request.
-    pub(crate) ahead: Duration,
+    pub ahead: Duration,
 }
 
 impl QuotaReservation {
     const KEY: QuotaKey = QuotaKey::ProducerByteRate;
 
     /// `None` unless the quota is for the whole user. The request may have another client ID.
-    pub(crate) fn take(caller: &Arc<Caller>, client_id: &str, bytes: usize) -> Option<Self> {
+    pub fn take(caller: &Arc<Caller>, client_id: &str, bytes: usize) -> Option<Self> {
         let image = caller.security.metadata.load();
         let (rate, entity) = image.security().quota(Self::KEY, &caller.quota_entity(client_id))?;
         (entity.client_id == EntityName::Absent).then(|| {

@@ -66,7 +66,7 @@ struct Tally {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
+pub struct Audit {
     /// Held while an event is counted, or the events are taken.
     state: Mutex<State>,
     /// The events that the log lacks.
@@ -80,9 +80,9 @@ pub(crate) struct Audit {
 /// Events to write, as lines of JSON.
 #[derive(Debug)]
 pub(crate) struct Lines {
-    pub(crate) all: Vec<String>,
+    pub all: Vec<String>,
     /// Those of `all` that are administrative operations.
-    pub(crate) changes: Vec<String>,
+    pub changes: Vec<String>,
     /// A line can stand for many events.
     event_count: u64,
     /// The events of `changes`.
@@ -138,16 +138,16 @@ impl Audit {
         self.dropped.fetch_add(count, Ordering::Relaxed);
     }
 
-    pub(crate) fn on_overwritten(&self, bytes: u64) {
+    pub fn on_overwritten(&self, bytes: u64) {
         self.overwritten_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn discard_pending(&self) {
+    pub fn discard_pending(&self) {
         self.state.lock().take_pending();
     }
 
     /// Takes the waiting events.
-    pub(crate) fn take_lines(&self) -> Lines {
+    pub fn take_lines(&self) -> Lines {
         let mut state = self.state.lock();
         let pending = state.take_pending();
         let dropped = self.dropped.load(Ordering::Relaxed);
@@ -174,7 +174,7 @@ impl Audit {
     }
 
     /// Notes the result of writing `lines`. Returns the error if it is a new one.
-    pub(crate) fn on_written(&self, lines: &Lines, error: Option<String>) -> Option<String> {
+    pub fn on_written(&self, lines: &Lines, error: Option<String>) -> Option<String> {
         if error.is_some() {
             self.on_dropped(lines.event_count);
             self.dropped_changes.fetch_add(lines.change_count, Ordering::Relaxed);
@@ -189,7 +189,7 @@ impl Audit {
     }
 
     /// The latest denials and failed logins. The same one may be listed several times.
-    pub(crate) fn denials(&self) -> Vec<DescribedDenial> {
+    pub fn denials(&self) -> Vec<DescribedDenial> {
         let state = self.state.lock();
         let pending = state.pending.iter().flatten().filter(|(event, _)| event.is_denial());
         let all = state
@@ -210,7 +210,7 @@ impl Audit {
         all.map(describe).collect()
     }
 
-    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+    pub fn write_metrics(&self, out: &mut Exposition) {
         let state = self.state.lock();
         let name = "varve_audit_events_total";
         out.family(name, Kind::Counter, "Logins, denials and administrative changes, by result.");

@@ -23,7 +23,7 @@ const KEYWORDS: [(&str, &str); 9] = [
 
 /// The parsed value of `security.principal_rules`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PrincipalRules(Vec<Rule>);
+pub struct PrincipalRules(Vec<Rule>);
 
 #[derive(Clone, Debug)]
 struct Rule {
@@ -35,7 +35,7 @@ struct Rule {
 
 impl PrincipalRules {
     /// The error names the invalid rule.
-    pub(crate) fn parse(rules: &[String]) -> Result<Self, String> {
+    pub fn parse(rules: &[String]) -> Result<Self, String> {
         let parse = |text: &String| {
             Rule::parse(text).ok_or_else(|| {
                 format!("{text:?} is neither DEFAULT nor RULE:PATTERN/REPLACEMENT/, with an optional L or U")

@@ -26,7 +26,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug)]
-pub(crate) struct Provider {
+pub struct Provider {
     expected: Expected,
     jwks_url: Option<String>,
     allow_insecure_http: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Provider {
 
 impl Provider {
     /// Does not connect yet. `None` without an issuer or an audience.
-    pub(crate) fn open(config: &OidcConfig) -> Result<Option<Self>, TlsError> {
+    pub fn open(config: &OidcConfig) -> Result<Option<Self>, TlsError> {
         let OidcConfig {
             issuer,
             audience,
@@ -97,7 +97,7 @@ impl Provider {
     }
 
     /// Runs until it is dropped.
-    pub(crate) async fn keep_keys(self: Arc<Self>) {
+    pub async fn keep_keys(self: Arc<Self>) {
         loop {
             self.refresh().await;
             let has_failed = self.error().is_some();
@@ -107,7 +107,7 @@ impl Provider {
     }
 
     /// Why the last fetch has failed.
-    pub(crate) fn error(&self) -> Option<String> {
+    pub fn error(&self) -> Option<String> {
         Option::clone(&self.error.load())
     }
 

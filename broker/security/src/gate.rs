@@ -26,8 +26,8 @@ const ALWAYS_ENFORCED: [&str; 4] =
 /// Decides what the client of one request may do, and writes the audit log. Each decision uses the
 /// newest metadata.
 #[derive(Debug)]
-pub(crate) struct Gate {
-    pub(crate) caller: Arc<Caller>,
+pub struct Gate {
+    pub caller: Arc<Caller>,
     api: &'static str,
     /// The checks that the documentation lists for the API.
     needs: &'static str,
@@ -39,10 +39,10 @@ pub(crate) struct Gate {
 
 /// Why an item of a request is not handled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Denial {
-    pub(crate) code: ErrorCode,
+pub struct Denial {
+    pub code: ErrorCode,
     /// What was missing.
-    pub(crate) message: Option<String>,
+    pub message: Option<String>,
 }
 
 impl From<ErrorCode> for Denial {
@@ -52,7 +52,7 @@ impl From<ErrorCode> for Denial {
 }
 
 impl Gate {
-    pub(crate) fn new(caller: Arc<Caller>, api: &'static str, needs: &'static str) -> Self {
+    pub fn new(caller: Arc<Caller>, api: &'static str, needs: &'static str) -> Self {
         Self {
             caller,
             api,
@@ -65,27 +65,27 @@ impl Gate {
 
     /// The same rights, to find out how a request would be decided. A trial writes no audit log and
     /// uses no quota.
-    pub(crate) fn trial(&self) -> Self {
+    pub fn trial(&self) -> Self {
         Self { trial: Some(AtomicBool::new(false)), ..self.fork() }
     }
 
-    pub(crate) fn is_trial(&self) -> bool {
+    pub fn is_trial(&self) -> bool {
         self.trial.is_some()
     }
 
     /// Whether a trial has denied something and allowed nothing.
-    pub(crate) fn has_denied_all(&self) -> bool {
+    pub fn has_denied_all(&self) -> bool {
         self.first_code() != 0
             && self.trial.as_ref().is_some_and(|has_allowed| !has_allowed.load(Ordering::Relaxed))
     }
 
     /// The same rights, for work that outlasts the request.
-    pub(crate) fn fork(&self) -> Self {
+    pub fn fork(&self) -> Self {
         Self::new(Arc::clone(&self.caller), self.api, self.needs)
     }
 
     /// Checks an operation that the client has asked for. Denials and changes are audited.
-    pub(crate) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Denial> {
+    pub fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Denial> {
         self.assert_documented(operation, resource.kind);
         if self.caller.mode() == AclMode::Off {
             return Ok(());
@@ -108,7 +108,7 @@ impl Gate {
     }
 
     /// Like [`Self::check`], but `other` on the cluster is enough too.
-    pub(crate) fn check_or_cluster(
+    pub fn check_or_cluster(
         &self,
         operation: Operation,
         resource: Resource<'_>,
@@ -135,11 +135,7 @@ impl Gate {
     }
 
     /// Checks for `operation` on at least one topic, or for `other` on the cluster.
-    pub(crate) fn check_any_topic(
-        &self,
-        operation: Operation,
-        other: Operation,
-    ) -> Result<(), Denial> {
+    pub fn check_any_topic(&self, operation: Operation, other: Operation) -> Result<(), Denial> {
         self.assert_documented(operation, ResourceType::Topic);
         let image = self.image();
         let requester = self.caller.requester();
@@ -156,14 +152,14 @@ impl Gate {
     }
 
     /// Whether a listing shows the resource. What it leaves out is no denial.
-    pub(crate) fn shows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub fn shows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.assert_documented(operation, resource.kind);
         self.allows(operation, resource)
     }
 
     /// Removes the names that the client may not describe. Listing users needs Describe on the
     /// cluster.
-    pub(crate) fn visible(&self, mut conditions: Vec<Condition>) -> Vec<Condition> {
+    pub fn visible(&self, mut conditions: Vec<Condition>) -> Vec<Condition> {
         if !self.allows(Operation::Describe, Resource::CLUSTER) {
             conditions.iter_mut().for_each(Condition::hide_owners);
         }
@@ -171,7 +167,7 @@ impl Gate {
     }
 
     /// Whether the client may not describe some topic, or its settings.
-    pub(crate) fn hides_topics(&self) -> bool {
+    pub fn hides_topics(&self) -> bool {
         self.image().topics().any(|topic| {
             let resource = Resource::topic(&topic.name);
             !self.shows(Operation::Describe, resource)
@@ -180,13 +176,13 @@ impl Gate {
     }
 
     /// Whether [`Self::check`] would neither fail nor report a denial.
-    pub(crate) fn would_allow(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub fn would_allow(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.caller.mode() == AclMode::Off
             || self.caller.decide(&self.image(), operation, resource).is_allowed()
     }
 
     /// Whether every check would succeed.
-    pub(crate) fn allows_everything(&self) -> bool {
+    pub fn allows_everything(&self) -> bool {
         let image = self.image();
         self.caller.mode() != AclMode::Enforce
             || self
@@ -196,7 +192,7 @@ impl Gate {
     }
 
     /// The allowed operations on a resource, as a bit for each code (KIP-430).
-    pub(crate) fn operations(&self, resource: Resource<'_>) -> i32 {
+    pub fn operations(&self, resource: Resource<'_>) -> i32 {
         if resource.kind == ResourceType::Cluster && !self.allows(Operation::Describe, resource) {
             return 0;
         }
@@ -209,7 +205,7 @@ impl Gate {
     }
 
     /// Finds a topic. A client that is denied does not learn whether it exists.
-    pub(crate) fn topic<'a>(
+    pub fn topic<'a>(
         &self,
         image: &'a MetadataImage,
         operation: Operation,
@@ -220,7 +216,7 @@ impl Gate {
     }
 
     /// Finds a topic. A client that may not describe it does not learn its name.
-    pub(crate) fn topic_by_id<'a>(
+    pub fn topic_by_id<'a>(
         &self,
         image: &'a MetadataImage,
         operation: Operation,
@@ -238,23 +234,23 @@ impl Gate {
 
     /// Checks a topic that a request identifies by its ID. An unknown ID is denied, because the topic
     /// may appear before the handler runs.
-    pub(crate) fn check_topic_id(&self, operation: Operation, id: TopicId) -> Result<(), Denial> {
+    pub fn check_topic_id(&self, operation: Operation, id: TopicId) -> Result<(), Denial> {
         let image = self.caller.security.metadata.committed();
         self.topic_by_id(&image, operation, id).map(|_| ())
     }
 
     /// Adds a change of users, roles, ACLs or quotas to the audit log.
-    pub(crate) fn on_changed(&self, change: &str) {
+    pub fn on_changed(&self, change: &str) {
         self.audit(Outcome::Changed, change, "");
     }
 
     /// The error code of the first denial; 0 without one.
-    pub(crate) fn first_code(&self) -> i16 {
+    pub fn first_code(&self) -> i16 {
         self.first_code.load(Ordering::Relaxed)
     }
 
     /// Whether [`Self::check`] would succeed.
-    pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.caller.mode() != AclMode::Enforce
             || self.caller.decide(&self.image(), operation, resource).is_allowed()
     }
@@ -324,10 +320,10 @@ impl Gate {
     }
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl Gate {
     /// The gate of a broker without authentication.
-    pub(crate) fn open(metadata: &varve_cluster::metadata_log::MetadataHandle) -> Self {
+    pub fn open(metadata: &varve_cluster::metadata_log::MetadataHandle) -> Self {
         let security = super::Security::new(Arc::default(), metadata.clone(), <_>::default(), 1);
         let caller = Caller::anonymous(&Arc::new(security), "kafka".into(), [127, 0, 0, 1].into());
         Self::new(Arc::new(caller), "test", "")

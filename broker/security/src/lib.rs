@@ -6,13 +6,15 @@
 //!   certificates to users.
 //! - `caller`: who sends a request. `gate`: the checks of one request.
 //! - `quotas`: counts what clients use. `tenants`: the memory and the calls of each user.
-//! - `audit`: logins, denials and changes.
+//! - `audit`: logins, denials and changes. `incidents`: the problems that clients have met.
+#![forbid(unsafe_code)]
 
 mod audit;
 mod auth_policy;
 mod authority;
 mod caller;
 mod gate;
+pub mod incidents;
 mod login;
 mod mechanism;
 mod provider;
@@ -21,12 +23,12 @@ mod subject;
 mod tenants;
 mod token;
 
-pub(crate) use audit::Audit;
-pub(crate) use auth_policy::{AuthPolicy, Authentication};
-pub(crate) use authority::{AclMode, Proof, Refusal, Security, SecurityFiles};
-pub(crate) use caller::{CONSOLE_LISTENER, Caller, Principal, QuotaReservation, quota_client_id};
-pub(crate) use gate::{Denial, Gate};
-pub(crate) use login::{Login, SaslReply};
-pub(crate) use provider::Provider;
-pub(crate) use quotas::SHORT_THROTTLE_MAX;
-pub(crate) use subject::PrincipalRules;
+pub use audit::Audit;
+pub use auth_policy::{AuthPolicy, Authentication};
+pub use authority::{AclMode, Proof, Refusal, Security, SecurityFiles};
+pub use caller::{CONSOLE_LISTENER, Caller, Principal, QuotaReservation, quota_client_id};
+pub use gate::{Denial, Gate};
+pub use login::{Login, SaslReply};
+pub use provider::Provider;
+pub use quotas::SHORT_THROTTLE_MAX;
+pub use subject::PrincipalRules;

@@ -7,7 +7,7 @@ use varve_protocol::messages::describe_activity::{Incident, IncidentKind};
 use varve_protocol::vocabulary::TimestampMs;
 
 /// For each variant, so that a client that causes many incidents hides none of another variant.
-pub(crate) const INCIDENTS_MAX: usize = 200;
+pub const INCIDENTS_MAX: usize = 200;
 /// An incident begins again after a longer pause.
 const PAUSE_MS_MAX: i64 = 60_000;
 
@@ -18,7 +18,7 @@ pub(crate) struct Incidents {
 }
 
 impl Incidents {
-    pub(crate) fn record(&self, kind: IncidentKind, count: u64, TimestampMs(now_ms): TimestampMs) {
+    pub fn record(&self, kind: IncidentKind, count: u64, TimestampMs(now_ms): TimestampMs) {
         let mut by_tag = self.by_tag.lock();
         let incidents = by_tag.entry(kind.tag()).or_default();
         if let Some(known) =
@@ -37,7 +37,7 @@ impl Incidents {
         incidents.insert(kind, incident);
     }
 
-    pub(crate) fn all(&self) -> Vec<Incident> {
+    pub fn all(&self) -> Vec<Incident> {
         self.by_tag.lock().values().flat_map(BTreeMap::values).cloned().collect()
     }
 }

@@ -38,7 +38,7 @@ impl Mechanism {
         all.filter(|mechanism| listener.accepts_mechanism(mechanism.name())).collect()
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
             Self::Scram(mechanism) => mechanism.name(),

@@ -15,7 +15,7 @@ use varve_net::listener::{Certificate, PeerChain};
 use varve_protocol::acl::USER_PREFIX;
 use varve_protocol::codec::{Secret, Text};
 use varve_protocol::condition::{Condition, SetupRisk};
-pub(crate) use varve_protocol::messages::describe_security::AclMode;
+pub use varve_protocol::messages::describe_security::AclMode;
 use varve_protocol::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_protocol::scram::{Credential, ScramError, ScramMechanism};
 use varve_protocol::vocabulary::TimestampMs;
@@ -35,24 +35,24 @@ const EXPIRY_WARNING_MS: i64 = 14 * 86_400_000;
 
 /// What the broker has read from files at its start.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SecurityFiles {
-    pub(crate) rules: PrincipalRules,
-    pub(crate) provider: Option<Arc<Provider>>,
-    pub(crate) admin_password: Option<Secret>,
+pub struct SecurityFiles {
+    pub rules: PrincipalRules,
+    pub provider: Option<Arc<Provider>>,
+    pub admin_password: Option<Secret>,
     /// Of all listeners.
-    pub(crate) certificates: Vec<Arc<Certificate>>,
+    pub certificates: Vec<Arc<Certificate>>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Security {
-    pub(crate) config: Arc<BrokerConfig>,
-    pub(crate) metadata: MetadataHandle,
-    pub(crate) files: SecurityFiles,
-    pub(crate) audit: Arc<Audit>,
-    pub(crate) quotas: Quotas,
+pub struct Security {
+    pub config: Arc<BrokerConfig>,
+    pub metadata: MetadataHandle,
+    pub files: SecurityFiles,
+    pub audit: Arc<Audit>,
+    pub quotas: Quotas,
     pub(super) quota_log_limit: LogRateLimit<QuotaKey>,
-    pub(crate) incidents: Incidents,
-    pub(crate) tenants: Tenants,
+    pub incidents: Incidents,
+    pub tenants: Tenants,
     /// `None` if the configuration has neither a login nor the mode `report`.
     configured_mode: Option<AclMode>,
     /// One check of a password takes milliseconds of processor time.
@@ -61,8 +61,8 @@ pub(crate) struct Security {
 
 /// What a client has proven.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Proof {
-    pub(crate) user: String,
+pub struct Proof {
+    pub user: String,
     /// The ID of the user, if the proof was a password.
     pub(super) user_id: Option<i64>,
     /// From a token, without a prefix.
@@ -73,21 +73,21 @@ pub(crate) struct Proof {
 
 /// Why a login has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub struct Refusal {
     /// The name that the client has claimed, if any.
     pub(super) user: String,
     /// For the client and the log. It contains nothing that the client has sent.
-    pub(crate) reason: String,
+    pub reason: String,
 }
 
 impl Refusal {
-    pub(crate) fn new(user: &str, reason: impl ToString) -> Self {
+    pub fn new(user: &str, reason: impl ToString) -> Self {
         Self { user: user.to_owned(), reason: reason.to_string() }
     }
 }
 
 impl Security {
-    pub(crate) fn new(
+    pub fn new(
         config: Arc<BrokerConfig>,
         metadata: MetadataHandle,
         files: SecurityFiles,
@@ -115,7 +115,7 @@ impl Security {
 
     /// A broker without a login follows the cluster, so that an old configuration file opens nothing.
     /// An administrator alone means that a rolling restart is turning logins on.
-    pub(crate) fn acl_mode(&self) -> AclMode {
+    pub fn acl_mode(&self) -> AclMode {
         self.configured_mode.unwrap_or_else(|| match self.metadata.load().security() {
             security if !security.acls.is_empty() => AclMode::Enforce,
             security if !security.roles.is_empty() => AclMode::Report,
@@ -124,12 +124,12 @@ impl Security {
     }
 
     /// When the certificates of all listeners expire, by file.
-    pub(crate) fn expiries(&self) -> BTreeMap<&Path, TimestampMs> {
+    pub fn expiries(&self) -> BTreeMap<&Path, TimestampMs> {
         self.files.certificates.iter().flat_map(|certificate| certificate.expiries()).collect()
     }
 
     /// What an operator should see in the health of the cluster.
-    pub(crate) fn conditions(&self) -> Vec<Condition> {
+    pub fn conditions(&self) -> Vec<Condition> {
         let mut conditions = Vec::new();
         for (file, at) in self.expiries() {
             let left_ms = at.0 - clock::wall().0;
@@ -172,7 +172,7 @@ impl Security {
     }
 
     /// How long a new connection waits for the quota of its address. `None` rejects it (KIP-612).
-    pub(crate) fn connection_delay(&self, address: IpAddr) -> Option<Duration> {
+    pub fn connection_delay(&self, address: IpAddr) -> Option<Duration> {
         let image = self.metadata.load();
         let key = QuotaKey::ConnectionCreationRate;
         if !image.security().has_quota(key) {
@@ -209,21 +209,21 @@ impl Security {
     }
 
     /// How long a login lasts. `None` is unlimited.
-    pub(crate) fn lifetime(&self, proof: &Proof) -> Option<Duration> {
+    pub fn lifetime(&self, proof: &Proof) -> Option<Duration> {
         let configured = self.config.security.session_max_ms;
         let configured = configured.map(|time| Duration::from_millis(time.0.min(u32::MAX.into())));
         proof.lifetime.into_iter().chain(configured).min()
     }
 
     /// Whether the user of a password was deleted after the login.
-    pub(crate) fn is_deleted(&self, proof: &Proof) -> bool {
+    pub fn is_deleted(&self, proof: &Proof) -> bool {
         proof.user_id.is_some_and(|id| {
             self.metadata.load().security().users.get(&proof.user).is_none_or(|user| user.id != id)
         })
     }
 
     /// The credentials that the user of a password has now. Empty for other proofs.
-    pub(crate) fn credentials_of(&self, proof: &Proof) -> Vec<Credential> {
+    pub fn credentials_of(&self, proof: &Proof) -> Vec<Credential> {
         let image = self.metadata.load();
         let user =
             image.security().users.get(&proof.user).filter(|user| Some(user.id) == proof.user_id);
@@ -231,7 +231,7 @@ impl Security {
     }
 
     /// Takes the same time for a user that does not exist. The addresses of clients take turns.
-    pub(crate) async fn check_password(
+    pub async fn check_password(
         &self,
         user: &str,
         password: Secret,
@@ -249,7 +249,7 @@ impl Security {
         }
     }
 
-    pub(crate) async fn check_token(&self, token: &str) -> Result<Proof, Refusal> {
+    pub async fn check_token(&self, token: &str) -> Result<Proof, Refusal> {
         let provider = self.files.provider.as_ref();
         let provider = provider.ok_or_else(|| Refusal::new("", "the broker accepts no tokens"))?;
         let verified = provider.verify(token).await.map_err(|error| Refusal::new("", error))?;
@@ -277,7 +277,7 @@ impl Security {
     }
 
     /// The listener has verified the chain.
-    pub(crate) fn check_certificate(&self, chain: &PeerChain) -> Result<Proof, Refusal> {
+    pub fn check_certificate(&self, chain: &PeerChain) -> Result<Proof, Refusal> {
         let subject = super::subject::subject(chain.own());
         match self.files.rules.apply(&subject).filter(|user| is_user_name(user)) {
             Some(user) => Ok(Proof { user, ..Proof::default() }),

@@ -13,16 +13,16 @@ use super::caller::Caller;
 
 /// The logins that one listener or HTTP path accepts. The default admits nobody.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct AuthPolicy {
-    pub(crate) accepts_passwords: bool,
-    pub(crate) accepts_tokens: bool,
-    pub(crate) accepts_certificates: bool,
-    pub(crate) accepts_anonymous: bool,
+pub struct AuthPolicy {
+    pub accepts_passwords: bool,
+    pub accepts_tokens: bool,
+    pub accepts_certificates: bool,
+    pub accepts_anonymous: bool,
 }
 
 /// How a client has proven its name.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Authentication<'a> {
+pub enum Authentication<'a> {
     None,
     Password(&'a Proof),
     Token(&'a Proof),
@@ -40,7 +40,7 @@ impl AuthPolicy {
     }
 
     /// The HTTP port accepts what some listener would accept from this client.
-    pub(crate) fn of_http(config: &BrokerConfig, address: IpAddr, has_certificate: bool) -> Self {
+    pub fn of_http(config: &BrokerConfig, address: IpAddr, has_certificate: bool) -> Self {
         let is_local = address.to_canonical().is_loopback();
         let mut all = Self::default();
         for (_, listener) in config.listeners.for_clients() {
@@ -61,7 +61,7 @@ impl AuthPolicy {
 
     /// Who `client` is from now on. `None` if this policy does not accept the authentication.
     /// `method` names the login in the audit log.
-    pub(crate) fn admit(
+    pub fn admit(
         self,
         client: &Caller,
         method: &'static str,
@@ -88,7 +88,7 @@ mod tests {
     use varve_cluster::metadata_log::testing::with_topic;
 
     use super::*;
-    use crate::security::Security;
+    use crate::Security;
 
     /// Regression: all addresses of a broker without logins were one tenant, which has no share.
     #[test]
