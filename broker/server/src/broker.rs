@@ -12,6 +12,13 @@ use varve_cluster::metadata_log::MetadataHandle;
 use varve_config::BrokerConfig;
 use varve_controller::disk_fault;
 use varve_coordinator::transactions::partition_of;
+use varve_groups::budgets::StateBudgets;
+use varve_groups::coordinator::groups::GroupCoordinator;
+use varve_groups::coordinator::transactions::TransactionCoordinator;
+use varve_groups::coordinator::transactions::marker_writer::MarkerWriter;
+use varve_groups::coordinator::transactions::verified_partitions::VerifiedPartitions;
+use varve_groups::lag::LagMeter;
+use varve_groups::share::ShareLeader;
 use varve_metadata::topic_config::CLEANUP_PAUSED;
 use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE};
 use varve_net::listener::{Admission, DescriptorPlan};
@@ -34,20 +41,13 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use varve_security::Security;
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
-use crate::budgets::StateBudgets;
 use crate::connections::{ClosedConnection, Connections};
-use crate::coordinator::groups::GroupCoordinator;
-use crate::coordinator::transactions::TransactionCoordinator;
-use crate::coordinator::transactions::marker_writer::MarkerWriter;
-use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
 use crate::health_samples::HealthSamples;
 use crate::history::History;
-use crate::lag::LagMeter;
 use crate::mirroring::Mirrors;
 use crate::relay_links::Relays;
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
-use crate::share::ShareLeader;
 
 /// A broker without a lease for this long has lost its controller. An election takes less time.
 const LEASE_LAPSE_MS_MAX: i64 = 2_500;

@@ -20,14 +20,11 @@
 
 mod balancing;
 pub mod broker;
-pub mod budgets;
 mod connections;
-pub mod coordinator;
 mod handlers;
 mod health_samples;
 mod history;
 pub mod http;
-mod lag;
 pub mod lifecycle;
 mod membership;
 mod mirroring;
@@ -39,7 +36,6 @@ mod relay_links;
 mod remote;
 mod response_cache;
 mod secrets;
-mod share;
 pub mod start_error;
 mod tiering;
 mod undo;

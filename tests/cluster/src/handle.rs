@@ -7,13 +7,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use varve_client::{Client, ClientBuilder, Dial, Stream};
 use varve_cluster::metadata_log::InternalTopic;
+use varve_groups::coordinator::groups::partition_of;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::ApiKey;
 use varve_protocol::messages::delete_records::{DeleteRecordsRequest, DeleteRecordsTopic};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicIdPartition};
 use varve_protocol::wire::{Message, Reader, RequestHeader};
 use varve_server::broker::Broker;
-use varve_server::coordinator::groups::partition_of;
 
 use crate::acknowledgements::{Acknowledgements, ProduceTap};
 use crate::bucket::SimBucket;

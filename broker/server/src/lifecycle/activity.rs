@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_controller::disk_fault;
+use varve_groups::lag::Measurement;
 use varve_protocol::ApiKey;
 use varve_protocol::messages::describe_activity::{ActivitySample, IncidentKind};
 use varve_protocol::messages::describe_lag::GroupLag;
@@ -17,7 +18,6 @@ use varve_storage::{Disk, VolumeTraffic};
 
 use crate::broker::Broker;
 use crate::history::{LagRow, NameHash, Traffic};
-use crate::lag::Measurement;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Each further such number of committed offsets adds an interval, which limits the processor time.

@@ -26,6 +26,12 @@ use varve_cluster::metadata_log::{
 };
 use varve_config::BrokerConfig;
 use varve_controller::BrokerRegistration;
+use varve_groups::budgets::StateBudgets;
+use varve_groups::coordinator::groups::GroupCoordinator;
+use varve_groups::coordinator::transactions::marker_writer::MarkerWriter;
+use varve_groups::coordinator::transactions::{MarkerSender, TransactionCoordinator};
+use varve_groups::lag::LagMeter;
+use varve_groups::share::{ShareContext, ShareLeader};
 use varve_mirror::SourceSettings;
 use varve_net::listener::{Admission, DescriptorPlan, ServerLimits};
 use varve_net::peers::{HelloError, PeersOptions};
@@ -54,15 +60,10 @@ use super::observer::BrokerMonitor;
 use super::page_cache;
 use super::serving::Serving;
 use crate::broker::Broker;
-use crate::budgets::StateBudgets;
 use crate::connections::Connections;
-use crate::coordinator::groups::GroupCoordinator;
-use crate::coordinator::transactions::marker_writer::MarkerWriter;
-use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
 use crate::handlers::ClientService;
 use crate::history::History;
 use crate::http::{Hosts, MonitoredBroker, PortOptions};
-use crate::lag::LagMeter;
 use crate::membership::{Membership, PeersTransport};
 use crate::mirroring::{Mirrors, Sources};
 use crate::ports::{ClientPort, InternalPort};
@@ -70,7 +71,6 @@ use crate::relay_links::Relays;
 use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::secrets::Secrets;
-use crate::share::{ShareContext, ShareLeader};
 use crate::start_error::{JoinError, StartError};
 
 /// Segments, the indexes of active ones and those of closed ones each get this fraction of the memory.
@@ -432,7 +432,7 @@ impl Joined {
             groups.clone(),
             peers,
             Arc::clone(&metrics),
-            Arc::clone(&remote),
+            Arc::clone(&remote) as _,
         );
         let transactions = TransactionCoordinator::start(
             config,

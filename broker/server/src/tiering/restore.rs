@@ -18,6 +18,7 @@ use varve_controller::{Restore, check_restore};
 use varve_coordinator::groups::Replay;
 use varve_coordinator::groups::records::CoordinatorRecord;
 use varve_coordinator::{LogRecord, owner_header};
+use varve_groups::coordinator::LoadedLog;
 use varve_metadata::CONSUMER_OFFSETS;
 use varve_metadata::record::BucketRecord;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
@@ -27,7 +28,6 @@ use varve_tier::{NewSegment, RemotePartition, Store, TierLimits};
 
 use super::error::BackupError;
 use crate::broker::Broker;
-use crate::coordinator::LoadedLog;
 use crate::remote::Tier;
 
 /// The partitions of the offsets topic that are in memory at once.

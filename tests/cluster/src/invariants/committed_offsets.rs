@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use varve_groups::coordinator::groups::partition_of;
 use varve_protocol::vocabulary::BrokerId;
-use varve_server::coordinator::groups::partition_of;
 
 use super::{CheckResult, violated};
 use crate::process::CoordinatorView;

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use varve_groups::coordinator::transactions::ProducerIdentity;
 use varve_protocol::vocabulary::TopicIdPartition;
-use varve_server::coordinator::transactions::ProducerIdentity;
 
 use super::{CheckResult, Committed, violated};
 

@@ -299,7 +299,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     (
         "memory.producer_bytes_max",
         "it takes thousands of producers; the tests of the log shard check the limit",
-        "broker/server/src/budgets.rs",
+        "broker/groups/src/budgets.rs",
     ),
     (
         "memory.shard_queue_bytes_max",

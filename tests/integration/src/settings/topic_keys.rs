@@ -101,7 +101,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     (
         "errors.deadletterqueue.group.enable",
         "a share group must fail records; the tests of queues do that in a simulated cluster",
-        "broker/server/src/share/partition.rs",
+        "broker/groups/src/share/partition.rs",
     ),
     (
         "follower.replication.throttled.replicas",

@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_coordinator::groups::fits_share_session;
+use varve_groups::share::{
+    CLOSE, Demand, OPEN, SessionId, SessionRequest, SharePartition, StoredVersion,
+};
 use varve_partition::leadership::{LeaderHints, leader_partition};
 use varve_partition::shard::{PartitionHandle, Waiter};
 use varve_protocol::acl::Operation;
@@ -25,7 +28,6 @@ use varve_runtime::clock;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::share::{CLOSE, Demand, OPEN, SessionId, SessionRequest, SharePartition, StoredVersion};
 
 /// An acknowledgement that is not durable by then fails, but may still take effect.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use varve_coordinator::transactions::AddPartitions;
+use varve_groups::coordinator::transactions::marker_writer::PartitionName;
 use varve_metadata::{MetadataImage, is_internal_topic};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::add_partitions_to_txn::{
@@ -15,7 +16,6 @@ use varve_protocol::vocabulary::{PartitionIndex, ProducerEpoch, ProducerId};
 use super::partition_check::{check_locally, names, results_by_topic, with_code};
 use super::{FENCED_VERSION_MIN, close_if_late, fencing_error};
 use crate::broker::Broker;
-use crate::coordinator::transactions::marker_writer::PartitionName;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 
 impl Handler for AddPartitionsToTxnRequest {

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use varve_coordinator::transactions::TransactionDescription;
+use varve_groups::coordinator::transactions::marker_writer::group_by_topic;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
 };
 
 use crate::broker::Broker;
-use crate::coordinator::transactions::marker_writer::group_by_topic;
 use crate::handlers::repeats::retain_first;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 

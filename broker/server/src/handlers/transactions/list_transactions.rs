@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_coordinator::transactions::TransactionListing;
+use varve_groups::coordinator::transactions;
 use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::list_transactions::{
@@ -11,7 +12,6 @@ use varve_protocol::messages::list_transactions::{
 use varve_protocol::vocabulary::TimestampMs;
 
 use crate::broker::Broker;
-use crate::coordinator::transactions;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::pattern::PatternTurn;
 

@@ -1,5 +1,5 @@
 //! Handlers for transactions, one request per file (KIP-98, KIP-664, KIP-890). The
-//! [`TransactionCoordinator`](crate::coordinator::transactions::TransactionCoordinator) decides.
+//! [`TransactionCoordinator`](varve_groups::coordinator::transactions::TransactionCoordinator) decides.
 //!
 //! - `partition_check`: asks the coordinator whether partitions belong to a transaction.
 //! - `produced_batches`: the batches of Produce, which are verified first if they are transactional.

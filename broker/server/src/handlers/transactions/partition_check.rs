@@ -8,6 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use varve_budget::Owner;
 use varve_coordinator::transactions::AddPartitions;
+use varve_groups::coordinator::transactions::marker_writer::{
+    PartitionName, coordinator_partition, group_by_topic, until_moved,
+};
 use varve_metadata::MetadataImage;
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
@@ -20,9 +23,6 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex, ProducerEpoch, Produc
 use varve_runtime::clock;
 
 use crate::broker::Broker;
-use crate::coordinator::transactions::marker_writer::{
-    PartitionName, coordinator_partition, group_by_topic, until_moved,
-};
 
 /// How long a coordinator on another broker may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

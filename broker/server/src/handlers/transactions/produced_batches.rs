@@ -6,6 +6,8 @@
 
 use thiserror::Error;
 use varve_budget::Owner;
+use varve_groups::coordinator::transactions::marker_writer::coordinator_epoch;
+use varve_groups::coordinator::transactions::verified_partitions::{Verified, VerifiedPartitions};
 use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{
     AppendOptions, AppendResponse, PartitionHandle, ProduceError, StartedAppend, start_append,
@@ -18,8 +20,6 @@ use varve_storage::{AppendError, TransactionCheck};
 
 use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
 use crate::broker::Broker;
-use crate::coordinator::transactions::marker_writer::coordinator_epoch;
-use crate::coordinator::transactions::verified_partitions::{Verified, VerifiedPartitions};
 use crate::handlers::RequestContext;
 
 /// librdkafka uses versions of Produce up to this one. It continues its sequences in a topic that was

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use varve_coordinator::groups::mirror_epoch;
 use varve_coordinator::groups::{Commit, CommitOffset, TransactionalCommit, partition_of};
+use varve_groups::coordinator::transactions::marker_writer::coordinator_epoch;
 use varve_metadata::{CONSUMER_OFFSETS, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::txn_offset_commit::{
@@ -19,7 +20,6 @@ use varve_storage::TransactionCheck;
 use super::close_if_late;
 use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
 use crate::broker::Broker;
-use crate::coordinator::transactions::marker_writer::coordinator_epoch;
 use crate::handlers::groups::offset_commit::find_topic;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 

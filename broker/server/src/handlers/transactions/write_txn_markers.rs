@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use varve_coordinator::TransactionMarker;
+use varve_groups::coordinator::transactions::marker_writer::{MarkerWriter, PartitionName};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_events::{AdminEvent, Subject};
 use varve_protocol::messages::write_txn_markers::{
@@ -16,7 +17,6 @@ use varve_protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 use varve_runtime::spawn;
 
 use crate::broker::Broker;
-use crate::coordinator::transactions::marker_writer::{MarkerWriter, PartitionName};
 use crate::handlers::admin_events::add_events;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 

@@ -5,8 +5,8 @@ pub(crate) mod requests;
 
 use std::collections::BTreeSet;
 
+use varve_groups::coordinator::groups::partition_of;
 use varve_protocol::vocabulary::TopicIdPartition;
-use varve_server::coordinator::groups::partition_of;
 
 /// The topic that producers write to.
 pub(crate) const TOPIC: &str = "events";

@@ -12,12 +12,12 @@ mod requests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use varve_groups::coordinator::transactions::ProducerIdentity;
 use varve_metadata::CONSUMER_OFFSETS;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::write_txn_markers::WriteTxnMarkersRequest;
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TopicIdPartition};
-use varve_server::coordinator::transactions::ProducerIdentity;
 use varve_test::simulation::Random;
 
 use crate::profile::Profile;

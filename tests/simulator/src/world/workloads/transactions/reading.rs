@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use varve_groups::coordinator::transactions::TransactionState;
 use varve_protocol::messages::fetch::PartitionData;
 use varve_protocol::records::{Batches, DecompressLimits, EndTransactionMarker, RecordBatch};
 use varve_protocol::vocabulary::TopicIdPartition;
-use varve_server::coordinator::transactions::TransactionState;
 use varve_test::invariants::{CheckResult, TransactionalRecord};
 use varve_test::process::Process;
 

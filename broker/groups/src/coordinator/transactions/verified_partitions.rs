@@ -20,31 +20,31 @@ const ENTRIES_MAX: usize = 50_000;
 
 /// A partition that belongs to the transaction of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Verified {
-    pub(crate) producer_epoch: ProducerEpoch,
+pub struct Verified {
+    pub producer_epoch: ProducerEpoch,
     /// The leader epoch of the partition at the verification. While another broker led the
     /// partition, the transaction may have ended.
-    pub(crate) leader_epoch: LeaderEpoch,
+    pub leader_epoch: LeaderEpoch,
     /// The log end offset before the verification.
-    pub(crate) from: Offset,
+    pub from: Offset,
     /// The epoch of the coordinator in the metadata before the verification.
-    pub(crate) coordinator_epoch: i32,
+    pub coordinator_epoch: i32,
 }
 
 impl Verified {
     /// The log's condition for batches of this partition. `is_added` is true if the coordinator
     /// adds partitions by itself (`transaction.version` 2).
-    pub(crate) fn check(self, is_added: bool) -> TransactionCheck {
+    pub fn check(self, is_added: bool) -> TransactionCheck {
         let Self { from: verified_from, coordinator_epoch, .. } = self;
         TransactionCheck { verified_from, coordinator_epoch, starts_at_zero: is_added }
     }
 }
 
-pub(crate) type Key = (TopicIdPartition, ProducerId);
+pub type Key = (TopicIdPartition, ProducerId);
 
 /// The verified partitions of this broker.
 #[derive(Debug, Default)]
-pub(crate) struct VerifiedPartitions {
+pub struct VerifiedPartitions {
     /// Guarded for a lookup, and while entries are evicted.
     table: Mutex<Table>,
 }
@@ -66,7 +66,7 @@ struct Entry {
 
 impl VerifiedPartitions {
     /// Returns the verification, if the partition was verified in these epochs.
-    pub(crate) fn find(
+    pub fn find(
         &self,
         partition: &TopicIdPartition,
         producer: ProducerIdentity,
@@ -83,7 +83,7 @@ impl VerifiedPartitions {
     ///
     /// # Errors
     /// NOT_LEADER_OR_FOLLOWER if the leader epoch has changed since the verification started.
-    pub(crate) fn confirm(
+    pub fn confirm(
         &self,
         key: Key,
         verified: Verified,
@@ -99,7 +99,7 @@ impl VerifiedPartitions {
     }
 
     /// Removes an entry. The next batch of the producer is verified again.
-    pub(crate) fn remove(&self, partition: &TopicIdPartition, producer_id: ProducerId) {
+    pub fn remove(&self, partition: &TopicIdPartition, producer_id: ProducerId) {
         self.table.lock().entries.remove(&(*partition, producer_id));
     }
 }

@@ -31,8 +31,8 @@ use super::partition::{SharePartition, StoredVersion};
 use crate::budgets::StateBudgets;
 
 /// The epochs that open and close a session.
-pub(crate) const OPEN: i32 = 0;
-pub(crate) const CLOSE: i32 = -1;
+pub const OPEN: i32 = 0;
+pub const CLOSE: i32 = -1;
 
 /// A session may have this many more partitions than the cluster. Its client may know newer topics.
 const UNKNOWN_PARTITIONS_MAX: usize = 1_000;
@@ -46,14 +46,14 @@ const ENTRY_BYTES: u64 = 64;
 type Key = (Arc<str>, TopicIdPartition);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SessionId {
-    pub(crate) group: Arc<str>,
-    pub(crate) holder: Holder,
+pub struct SessionId {
+    pub group: Arc<str>,
+    pub holder: Holder,
 }
 
 impl SessionId {
     /// A user cannot act for the member of another one.
-    pub(crate) fn new(group: &str, principal: &str, member: &str) -> Self {
+    pub fn new(group: &str, principal: &str, member: &str) -> Self {
         Self {
             group: group.into(),
             holder: format!("{}:{principal}{member}", principal.len()).into(),
@@ -68,18 +68,18 @@ impl SessionId {
 }
 
 #[derive(Debug)]
-pub(crate) struct SessionRequest {
+pub struct SessionRequest {
     /// Whom a new session is charged to.
-    pub(crate) owner: Owner,
-    pub(crate) connection: ConnectionId,
-    pub(crate) is_fetch: bool,
-    pub(crate) epoch: i32,
-    pub(crate) added: Vec<TopicIdPartition>,
-    pub(crate) forgotten: Vec<TopicIdPartition>,
+    pub owner: Owner,
+    pub connection: ConnectionId,
+    pub is_fetch: bool,
+    pub epoch: i32,
+    pub added: Vec<TopicIdPartition>,
+    pub forgotten: Vec<TopicIdPartition>,
 }
 
 #[derive(Debug)]
-pub(crate) struct ShareLeader {
+pub struct ShareLeader {
     context: Arc<ShareContext>,
     /// Held for the changes of one request. Taken before the lock of a partition.
     table: Arc<Mutex<Table>>,
@@ -122,12 +122,12 @@ impl Drop for OpenPartition {
 }
 
 impl ShareLeader {
-    pub(crate) fn new(context: ShareContext, budgets: &StateBudgets) -> Self {
+    pub fn new(context: ShareContext, budgets: &StateBudgets) -> Self {
         let table = Table::new(budgets.share_session_count.clone(), budgets.share_sessions.clone());
         Self { context: Arc::new(context), table: Arc::new(Mutex::new(table)) }
     }
 
-    pub(crate) fn context(&self) -> &ShareContext {
+    pub fn context(&self) -> &ShareContext {
         &self.context
     }
 
@@ -135,7 +135,7 @@ impl ShareLeader {
     ///
     /// # Errors
     /// SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH and SHARE_SESSION_LIMIT_REACHED.
-    pub(crate) fn on_request(
+    pub fn on_request(
         &self,
         id: &SessionId,
         request: SessionRequest,
@@ -145,7 +145,7 @@ impl ShareLeader {
     }
 
     /// The running partition of a session. `log` is the error if the session cannot use it here.
-    pub(crate) fn attach(
+    pub fn attach(
         &self,
         id: &SessionId,
         name: TopicIdPartition,
@@ -195,7 +195,7 @@ impl ShareLeader {
     }
 
     /// Makes the leaders write the dead letters of these groups, also if they have no members.
-    pub(crate) async fn resume_dead_letters(&self, groups: &[GroupLag]) {
+    pub async fn resume_dead_letters(&self, groups: &[GroupLag]) {
         let image = self.context.metadata.image();
         let mut windows = Vec::new();
         for group in groups.iter().filter(|group| group.is_share()) {
@@ -215,7 +215,7 @@ impl ShareLeader {
     }
 
     /// They close again when they have nothing to do.
-    pub(crate) fn open_windows(&self, windows: Vec<WindowName>) {
+    pub fn open_windows(&self, windows: Vec<WindowName>) {
         let mut table = self.table.lock();
         if table.tasks.is_none() {
             return;
@@ -236,7 +236,7 @@ impl ShareLeader {
     /// # Errors
     /// UNKNOWN_TOPIC_OR_PARTITION if the group has no window there, and NOT_LEADER_OR_FOLLOWER if
     /// the window has ended or `owner` gets no memory for it.
-    pub(crate) async fn manage_dead_letters(
+    pub async fn manage_dead_letters(
         &self,
         group: &str,
         log: PartitionHandle,
@@ -262,7 +262,7 @@ impl ShareLeader {
     }
 
     /// The partition need not be in the session any more.
-    pub(crate) fn acknowledge(
+    pub fn acknowledge(
         &self,
         id: &SessionId,
         name: TopicIdPartition,
@@ -272,7 +272,7 @@ impl ShareLeader {
         partition.ok_or(ErrorCode::InvalidRecordState)?.acknowledge(&id.holder, acknowledgements)
     }
 
-    pub(crate) fn close_session(&self, id: &SessionId, is_rest_unused: bool) {
+    pub fn close_session(&self, id: &SessionId, is_rest_unused: bool) {
         let mut table = self.table.lock();
         for partition in table.partitions_of(id) {
             match is_rest_unused {
@@ -284,7 +284,7 @@ impl ShareLeader {
     }
 
     /// Ends the sessions of a connection, unless their members continue on another in time.
-    pub(crate) fn on_disconnected(&self, Disconnect { connection, setup_ms }: Disconnect) {
+    pub fn on_disconnected(&self, Disconnect { connection, setup_ms }: Disconnect) {
         let Table { by_connection, closed, tasks: Some(tasks), .. } = &mut *self.table.lock()
         else {
             return;
@@ -303,7 +303,7 @@ impl ShareLeader {
     }
 
     /// Ends all partitions. Their members continue at the next leaders.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         let mut table = self.table.lock();
         table
             .partitions

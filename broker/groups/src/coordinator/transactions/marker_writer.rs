@@ -31,7 +31,7 @@ use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The name or the [address](address_of) of a topic, and the index of a partition.
-pub(crate) type PartitionName = (String, i32);
+pub type PartitionName = (String, i32);
 
 const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -44,7 +44,7 @@ pub(crate) fn address_of(id: TopicId) -> String {
 }
 
 /// Finds a topic by its name or its address.
-pub(crate) fn find_topic<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a Arc<TopicImage>> {
+pub fn find_topic<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a Arc<TopicImage>> {
     match name.strip_prefix(ADDRESS_PREFIX) {
         Some(id) => image.stored_topic(TopicId(u128::from_str_radix(id, 16).ok()?)),
         None => image.topic(name),
@@ -52,7 +52,7 @@ pub(crate) fn find_topic<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a
 }
 
 /// Groups the indexes of partitions by topic.
-pub(crate) fn group_by_topic(partitions: &[PartitionName]) -> BTreeMap<&str, Vec<i32>> {
+pub fn group_by_topic(partitions: &[PartitionName]) -> BTreeMap<&str, Vec<i32>> {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for (topic, index) in partitions {
         topics.entry(topic).or_default().push(*index);
@@ -61,7 +61,7 @@ pub(crate) fn group_by_topic(partitions: &[PartitionName]) -> BTreeMap<&str, Vec
 }
 
 /// The state of the partition whose leader coordinates a transactional ID.
-pub(crate) fn coordinator_partition<'a>(
+pub fn coordinator_partition<'a>(
     image: &'a MetadataImage,
     transactional_id: &str,
 ) -> Option<&'a PartitionImage> {
@@ -71,10 +71,7 @@ pub(crate) fn coordinator_partition<'a>(
 
 /// Returns once `has_moved` is true. Until then, a request to the leader of a partition may wait.
 /// A former leader whose disk hangs never responds.
-pub(crate) async fn until_moved(
-    metadata: &MetadataHandle,
-    has_moved: impl Fn(&MetadataImage) -> bool,
-) {
+pub async fn until_moved(metadata: &MetadataHandle, has_moved: impl Fn(&MetadataImage) -> bool) {
     loop {
         // Most requests end much earlier, and pay only for a timer.
         tokio::time::sleep(MOVE_CHECK_INTERVAL).await;
@@ -85,7 +82,7 @@ pub(crate) async fn until_moved(
 }
 
 /// The epoch of the coordinator of a transactional ID; −1 if there is none.
-pub(crate) fn coordinator_epoch(image: &MetadataImage, transactional_id: &str) -> i32 {
+pub fn coordinator_epoch(image: &MetadataImage, transactional_id: &str) -> i32 {
     coordinator_partition(image, transactional_id).map_or(-1, |partition| partition.leader_epoch.0)
 }
 
@@ -105,17 +102,17 @@ pub(crate) fn check_coordinator(
 
 /// Writes markers to the partitions of this broker. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct MarkerWriter {
-    pub(crate) metadata: MetadataHandle,
-    pub(crate) partitions: Partitions,
-    pub(crate) groups: GroupCoordinator,
-    pub(crate) verified: Arc<VerifiedPartitions>,
+pub struct MarkerWriter {
+    pub metadata: MetadataHandle,
+    pub partitions: Partitions,
+    pub groups: GroupCoordinator,
+    pub verified: Arc<VerifiedPartitions>,
 }
 
 impl MarkerWriter {
     /// Ends a transaction in some of its partitions. Returns a result for each of them, in any
     /// order, once the successful ones are as durable as `acks=all` requires.
-    pub(crate) async fn write(
+    pub async fn write(
         &self,
         marker: TransactionMarker,
         transactional_id: &str,

@@ -41,7 +41,7 @@ const REQUESTS_MAX: usize = 8;
 const OWNER_REQUESTS_MAX: usize = 2;
 
 #[derive(Debug)]
-pub(crate) struct LagMeter {
+pub struct LagMeter {
     metadata: MetadataHandle,
     groups: GroupCoordinator,
     logs: Partitions,
@@ -58,9 +58,9 @@ pub(crate) struct LagMeter {
 
 /// The lag of all groups at one time.
 #[derive(Debug, Default)]
-pub(crate) struct Measurement {
+pub struct Measurement {
     /// Sorted by name, and without history.
-    pub(crate) groups: Vec<GroupLag>,
+    pub groups: Vec<GroupLag>,
     /// For each group: since when this broker has measured it.
     since_ms: Vec<i64>,
     /// For each group: the first record that its members had to read in partitions without a commit.
@@ -71,7 +71,7 @@ type FirstUnread = BTreeMap<(String, i32), i64>;
 
 impl Measurement {
     /// A group, and since when this broker has measured it.
-    pub(crate) fn group(&self, name: &str) -> Option<(&GroupLag, i64)> {
+    pub fn group(&self, name: &str) -> Option<(&GroupLag, i64)> {
         let index = self.groups.binary_search_by(|group| group.group.as_str().cmp(name)).ok()?;
         Some((&self.groups[index], self.since_ms[index]))
     }
@@ -94,7 +94,7 @@ impl Measurement {
 }
 
 impl LagMeter {
-    pub(crate) fn new(
+    pub fn new(
         metadata: MetadataHandle,
         groups: GroupCoordinator,
         logs: Partitions,
@@ -115,16 +115,16 @@ impl LagMeter {
     }
 
     /// The result of the last [`Self::measure_all`].
-    pub(crate) fn latest(&self) -> Arc<Measurement> {
+    pub fn latest(&self) -> Arc<Measurement> {
         self.latest.load_full()
     }
 
     /// Reports no groups until the next measurement, because other brokers may coordinate them.
-    pub(crate) fn forget(&self) {
+    pub fn forget(&self) {
         self.latest.store(Arc::default());
     }
 
-    pub(crate) async fn measure_all(&self) {
+    pub async fn measure_all(&self) {
         let coordinator = self.groups.clone();
         let image = self.metadata.image();
         let listed = Arc::clone(&image);
@@ -149,7 +149,7 @@ impl LagMeter {
     ///
     /// # Errors
     /// If the group does not exist, or this broker does not coordinate it.
-    pub(crate) async fn measure(&self, name: &str, caller: Owner) -> Result<GroupLag, ErrorCode> {
+    pub async fn measure(&self, name: &str, caller: Owner) -> Result<GroupLag, ErrorCode> {
         let _permit = self.requests.acquire(&caller).await;
         let image = self.metadata.image();
         let listed = self.groups.step(name, |coordinator, _| {
@@ -162,7 +162,7 @@ impl LagMeter {
     }
 
     /// Counts for a coordinator.
-    pub(crate) async fn count_unread(&self, request: CountUnreadRequest) -> Vec<Unread> {
+    pub async fn count_unread(&self, request: CountUnreadRequest) -> Vec<Unread> {
         self.counter.count(&self.logs, &self.metadata, request).await
     }
 

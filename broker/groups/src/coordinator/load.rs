@@ -19,7 +19,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 
 /// Why a partition cannot be loaded.
 #[derive(Debug, Error)]
-pub(crate) enum LoadError {
+pub enum LoadError {
     /// The log cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -40,17 +40,17 @@ pub(crate) enum LoadError {
 
 /// What a log contains.
 #[derive(Debug, Default)]
-pub(crate) struct LoadedLog<R> {
-    pub(crate) replay: R,
+pub struct LoadedLog<R> {
+    pub replay: R,
     /// The number of records that were applied.
-    pub(crate) records: u64,
+    pub records: u64,
 }
 
 /// Reads the log up to `end`. May wait for the disk.
 ///
 /// # Errors
 /// [`LoadError`]; nothing of the log can be used then.
-pub(crate) fn load<D: Disk, R: LogReplay>(
+pub fn load<D: Disk, R: LogReplay>(
     reader: &LogReader<D>,
     end: Offset,
 ) -> Result<LoadedLog<R>, LoadError> {
@@ -76,7 +76,7 @@ pub(crate) fn load<D: Disk, R: LogReplay>(
 
 impl<R: LogReplay> LoadedLog<R> {
     /// Records below `start` are deleted.
-    pub(crate) fn apply(&mut self, batch: &RecordBatch, start: Offset) -> Result<(), LoadError> {
+    pub fn apply(&mut self, batch: &RecordBatch, start: Offset) -> Result<(), LoadError> {
         let header = batch.header();
         let offset = header.base_offset;
         let failed = |source| LoadError::Batch { offset, source };

@@ -45,11 +45,11 @@ impl StateBudgets {
     }
 
     /// The budgets that are nearly full, with their largest owners.
-    pub(crate) fn conditions(&self) -> Vec<Condition> {
+    pub fn conditions(&self) -> Vec<Condition> {
         self.list().iter().filter_map(NamedBudget::condition).collect()
     }
 
-    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+    pub fn write_metrics(&self, out: &mut Exposition) {
         type Read = fn(&NamedBudget<'_>, &BudgetUsage) -> u64;
         let families: [(&str, &str, Read); 3] = [
             (

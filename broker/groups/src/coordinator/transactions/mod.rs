@@ -2,10 +2,10 @@
 //! request handlers access to it.
 
 mod kind;
-pub(crate) mod marker_writer;
+pub mod marker_writer;
 mod markers;
 mod service;
-pub(crate) mod verified_partitions;
+pub mod verified_partitions;
 
 pub use markers::MarkerSender;
 pub use service::TransactionCoordinator;

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use varve_cluster::metadata_log::MetadataHandle;
 use varve_net::peers::{Peers, PrivateLink};
 use varve_partition::leadership::leader_partition;
+use varve_partition::reader::ReadResources;
 use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{PartitionHandle, Partitions};
 use varve_protocol::error_code::ErrorCode;
@@ -24,7 +25,6 @@ use varve_runtime::metrics::Metrics;
 use varve_storage::AppendOrigin;
 
 use crate::coordinator::groups::GroupCoordinator;
-use crate::remote::RemoteStorage;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const UPDATES_MAX: usize = 256;
@@ -33,10 +33,10 @@ const DEAD_LETTER_BATCHES_MAX: usize = 8;
 const OWNER_DEAD_LETTER_BATCHES_MAX: usize = 2;
 
 #[derive(Debug)]
-pub(crate) struct ShareContext {
+pub struct ShareContext {
     pub(super) metadata: MetadataHandle,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) remote: Arc<RemoteStorage>,
+    pub(super) remote: Arc<dyn ReadResources>,
     /// Held for as long as a batch of dead letters or its records are in memory.
     pub(super) dead_letter_turns: FairSemaphore,
     partitions: Partitions,
@@ -57,13 +57,13 @@ struct Remote {
 }
 
 impl ShareContext {
-    pub(crate) fn new(
+    pub fn new(
         metadata: MetadataHandle,
         partitions: Partitions,
         groups: GroupCoordinator,
         peers: Option<Peers>,
         metrics: Arc<Metrics>,
-        remote: Arc<RemoteStorage>,
+        remote: Arc<dyn ReadResources>,
     ) -> Self {
         let dead_letter_turns =
             FairSemaphore::with_owner_limit(DEAD_LETTER_BATCHES_MAX, OWNER_DEAD_LETTER_BATCHES_MAX);
@@ -122,10 +122,7 @@ impl ShareContext {
         check(response.ok_or(ErrorCode::NetworkException)?.error_code)
     }
 
-    pub(crate) async fn append_here(
-        &self,
-        request: AppendDeadLettersRequest,
-    ) -> Result<(), ErrorCode> {
+    pub async fn append_here(&self, request: AppendDeadLettersRequest) -> Result<(), ErrorCode> {
         let log =
             leader_partition(&self.metadata.load(), &self.partitions, &destination(&request), -1)?;
         // The sender may have another time, if no majority of the clocks agrees.

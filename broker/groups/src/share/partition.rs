@@ -47,7 +47,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const FAILED_RUNS_MAX: usize = 1_000;
 
 #[derive(Debug)]
-pub(crate) struct SharePartition {
+pub struct SharePartition {
     context: Arc<ShareContext>,
     group: Arc<str>,
     /// The owner of the session that opened it. Searches and dead letters use its turns.
@@ -100,23 +100,23 @@ impl State {
 
 /// What a fetch still takes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Demand {
-    pub(crate) records: i64,
-    pub(crate) bytes: usize,
+pub struct Demand {
+    pub records: i64,
+    pub bytes: usize,
     /// Whether `records` also cuts a batch (KIP-1206).
-    pub(crate) is_exact: bool,
+    pub is_exact: bool,
     /// Whether it has no records yet.
-    pub(crate) is_first: bool,
+    pub is_first: bool,
 }
 
 /// A state of a window that an acknowledgement waits for.
 #[derive(Debug)]
-pub(crate) struct StoredVersion(Arc<SharePartition>, i64);
+pub struct StoredVersion(Arc<SharePartition>, i64);
 
 impl StoredVersion {
     /// # Errors
     /// If the partition has another leader, or the window was reset.
-    pub(crate) async fn until_stored(self) -> Result<(), ErrorCode> {
+    pub async fn until_stored(self) -> Result<(), ErrorCode> {
         let Self(partition, version) = self;
         let is_stored = |state: &State| {
             state.stored >= version || sabotage::is_on(Sabotage::AcknowledgeBeforeStoring)
@@ -142,7 +142,7 @@ impl SharePartition {
         Self { context, group, owner, log, leader_epoch, state, changed, available, reading }
     }
 
-    pub(crate) fn log(&self) -> &PartitionHandle {
+    pub fn log(&self) -> &PartitionHandle {
         &self.log
     }
 
@@ -152,7 +152,7 @@ impl SharePartition {
     }
 
     /// Reports the next change of the log or the window.
-    pub(crate) fn watch(&self, waiter: &Arc<Waiter>, slot: u64) -> [WatchGuard; 2] {
+    pub fn watch(&self, waiter: &Arc<Waiter>, slot: u64) -> [WatchGuard; 2] {
         [self.log.watch(waiter, slot), self.available.add(waiter, slot)]
     }
 
@@ -242,7 +242,7 @@ impl SharePartition {
     }
 
     /// Reads and locks the next records, if there are any and `is_leader` confirms it after the read.
-    pub(crate) async fn acquire(
+    pub async fn acquire(
         &self,
         holder: &Holder,
         demand: &mut Demand,

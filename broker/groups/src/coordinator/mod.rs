@@ -21,7 +21,7 @@ pub mod transactions;
 mod write_debt;
 mod write_rates;
 
-pub(crate) use load::LoadedLog;
+pub use load::LoadedLog;
 #[cfg(test)]
 pub(crate) use load::load;
 pub use varve_coordinator::{AppendId, Phase, StateMachine, TransactionMarker};

@@ -6,4 +6,4 @@
 mod count;
 mod measure;
 
-pub(crate) use measure::{LagMeter, Measurement};
+pub use measure::{LagMeter, Measurement};

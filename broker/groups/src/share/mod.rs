@@ -14,6 +14,6 @@ mod partition;
 mod read;
 mod sessions;
 
-pub(crate) use context::ShareContext;
-pub(crate) use partition::{Demand, SharePartition, StoredVersion};
-pub(crate) use sessions::{CLOSE, OPEN, SessionId, SessionRequest, ShareLeader};
+pub use context::ShareContext;
+pub use partition::{Demand, SharePartition, StoredVersion};
+pub use sessions::{CLOSE, OPEN, SessionId, SessionRequest, ShareLeader};

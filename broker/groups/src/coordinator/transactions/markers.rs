@@ -48,7 +48,7 @@ pub struct MarkerSender {
 }
 
 impl MarkerSender {
-    pub(crate) fn new(writer: MarkerWriter, controller: ControllerClient) -> Self {
+    pub fn new(writer: MarkerWriter, controller: ControllerClient) -> Self {
         Self { writer, controller }
     }
 
@@ -127,7 +127,7 @@ impl MarkerSender {
 }
 
 /// Whether a partition needs no further marker.
-pub(crate) fn is_written(code: ErrorCode) -> bool {
+pub fn is_written(code: ErrorCode) -> bool {
     match code {
         ErrorCode::None => true,
         // The partition already has the marker: since then, the producer has written with a later
@@ -137,7 +137,7 @@ pub(crate) fn is_written(code: ErrorCode) -> bool {
     }
 }
 
-pub(crate) fn request(work: &MarkerWork, partitions: &[PartitionName]) -> WriteTxnMarkersRequest {
+pub fn request(work: &MarkerWork, partitions: &[PartitionName]) -> WriteTxnMarkersRequest {
     let topic = |(name, partition_indexes): (&str, Vec<i32>)| WritableTxnMarkerTopic {
         name: name.to_owned(),
         partition_indexes,
@@ -158,13 +158,13 @@ pub(crate) fn request(work: &MarkerWork, partitions: &[PartitionName]) -> WriteT
 /// Where to send the markers of partitions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Destinations {
-    pub(crate) leaders: BTreeMap<BrokerId, Vec<PartitionName>>,
+    pub leaders: BTreeMap<BrokerId, Vec<PartitionName>>,
     /// Partitions without a leader.
-    pub(crate) leaderless: Vec<PartitionName>,
+    pub leaderless: Vec<PartitionName>,
 }
 
 impl Destinations {
-    pub(crate) fn find(image: &MetadataImage, partitions: Vec<PartitionName>) -> Self {
+    pub fn find(image: &MetadataImage, partitions: Vec<PartitionName>) -> Self {
         let mut found = Self::default();
         for name in partitions {
             let topic = find_topic(image, &name.0);

@@ -93,7 +93,7 @@ impl GroupCoordinator {
     }
 
     /// The partitions whose coordinators have failed to load their logs, and why.
-    pub(crate) fn failed_loads(&self) -> Vec<(TopicIdPartition, Text)> {
+    pub fn failed_loads(&self) -> Vec<(TopicIdPartition, Text)> {
         self.runtime.failed_loads()
     }
 
@@ -109,7 +109,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// When this broker does not coordinate the group.
-    pub(crate) async fn step<T>(
+    pub async fn step<T>(
         &self,
         group_id: &str,
         input: impl FnOnce(&mut Coordinator, Now) -> T,
@@ -127,7 +127,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// When this broker does not coordinate the group, or stops doing so.
-    pub(crate) async fn join(
+    pub async fn join(
         &self,
         join: Join,
         on_consumed: impl FnOnce(),
@@ -152,7 +152,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// When this broker does not coordinate the group, or stops doing so.
-    pub(crate) async fn sync(
+    pub async fn sync(
         &self,
         sync: Sync,
         on_consumed: impl FnOnce(),
@@ -170,7 +170,7 @@ impl GroupCoordinator {
     }
 
     /// ConsumerGroupHeartbeat and ShareGroupHeartbeat: returns when the member's state is durable.
-    pub(crate) async fn heartbeat(&self, beat: MemberHeartbeat) -> HeartbeatResponse {
+    pub async fn heartbeat(&self, beat: MemberHeartbeat) -> HeartbeatResponse {
         let group_id = beat.group_id.clone();
         if !beat.adds_nothing() {
             self.wait_to_write(&group_id, &beat.owner).await;
@@ -187,7 +187,7 @@ impl GroupCoordinator {
     }
 
     /// A connection has closed that has carried the heartbeats of these groups and members.
-    pub(crate) fn on_disconnected(&self, members: Vec<(String, String)>, disconnect: Disconnect) {
+    pub fn on_disconnected(&self, members: Vec<(String, String)>, disconnect: Disconnect) {
         self.runtime.step_by_partition(
             members,
             |(group_id, _)| group_id,
@@ -208,7 +208,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// Those of `read`, and when this broker does not coordinate the group or stops doing so.
-    pub(crate) async fn read_durable<T>(
+    pub async fn read_durable<T>(
         &self,
         group_id: &str,
         read: impl FnOnce(&Coordinator) -> Result<T, ErrorCode>,
@@ -223,7 +223,7 @@ impl GroupCoordinator {
     }
 
     /// The broker that coordinates a group, if that is known.
-    pub(crate) fn coordinator_of(&self, group_id: &str) -> Option<BrokerId> {
+    pub fn coordinator_of(&self, group_id: &str) -> Option<BrokerId> {
         self.runtime.leader_of(group_id)
     }
 
@@ -234,10 +234,7 @@ impl GroupCoordinator {
     /// UNKNOWN_TOPIC_OR_PARTITION if it does not exist, and those of a coordinator.
     /// THROTTLING_QUOTA_EXCEEDED while too much has been written for the group's owner. An update
     /// must not wait here, because it shares a request with the updates of other owners.
-    pub(crate) async fn update_window(
-        &self,
-        update: WindowUpdate,
-    ) -> Result<StoredWindow, ErrorCode> {
+    pub async fn update_window(&self, update: WindowUpdate) -> Result<StoredWindow, ErrorCode> {
         let group_id = update.group_id.clone();
         let owner = |core: &Coordinator| owner_of(core, &group_id, &Owner::Unknown);
         if self.runtime.write_wait_ms(&group_id, owner).await > 0 {
@@ -257,7 +254,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// Those of the request.
-    pub(crate) async fn reset_windows(
+    pub async fn reset_windows(
         &self,
         sender: &Owner,
         group_id: &str,
@@ -274,7 +271,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// Those of the request.
-    pub(crate) async fn delete_windows(
+    pub async fn delete_windows(
         &self,
         group_id: &str,
         topics: &[TopicId],
@@ -289,7 +286,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// Those of OffsetCommit.
-    pub(crate) async fn commit(&self, commit: Commit) -> Result<(), ErrorCode> {
+    pub async fn commit(&self, commit: Commit) -> Result<(), ErrorCode> {
         let group_id = commit.group_id.clone();
         self.wait_to_write(&group_id, &commit.owner).await;
         let asked =
@@ -303,7 +300,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// When this broker does not coordinate the group, or stops doing so.
-    pub(crate) async fn delete_group(&self, group_id: &str) -> Result<ErrorCode, ErrorCode> {
+    pub async fn delete_group(&self, group_id: &str) -> Result<ErrorCode, ErrorCode> {
         self.runtime
             .ask(group_id, |core, now, token| core.on_delete_group(now, group_id, token))
             .await
@@ -311,7 +308,7 @@ impl GroupCoordinator {
     }
 
     /// The groups of `owner` that nobody has used for `idle_ms`, from each coordinator.
-    pub(crate) fn idle(&self, owner: &Owner, idle_ms: i64) -> Vec<Result<Vec<String>, ErrorCode>> {
+    pub fn idle(&self, owner: &Owner, idle_ms: i64) -> Vec<Result<Vec<String>, ErrorCode>> {
         let now = self.runtime.metadata().now();
         self.runtime.each(|core| {
             let own = core.groups().filter(|group| group.owner() == owner);
@@ -324,7 +321,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// Those of DeleteGroups.
-    pub(crate) async fn delete_idle(
+    pub async fn delete_idle(
         &self,
         group_id: &str,
         owner: &Owner,
@@ -340,7 +337,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// Those of OffsetDelete.
-    pub(crate) async fn delete_offsets(
+    pub async fn delete_offsets(
         &self,
         group_id: &str,
         partitions: Vec<(String, i32)>,
@@ -355,11 +352,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// Those of [`Coordinator::plan_restore`] and of a commit.
-    pub(crate) async fn restore(
-        &self,
-        owner: &Owner,
-        changes: &OffsetChanges,
-    ) -> Result<(), ErrorCode> {
+    pub async fn restore(&self, owner: &Owner, changes: &OffsetChanges) -> Result<(), ErrorCode> {
         let asked = self.runtime.ask(&changes.group, |core, now, token| {
             core.on_restore(now, owner, changes, token);
         });
@@ -370,7 +363,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// Those of a commit, and GROUP_ID_NOT_FOUND if the group has another type here.
-    pub(crate) async fn copy(
+    pub async fn copy(
         &self,
         request: &CopyOffsetsRequest,
         copied: &CopiedGroup,
@@ -384,7 +377,7 @@ impl GroupCoordinator {
     }
 
     /// Like [`Self::step`], for a coordinator that has the newest metadata.
-    pub(crate) async fn plan<T>(
+    pub async fn plan<T>(
         &self,
         group_id: &str,
         plan: impl FnOnce(&Coordinator, Now) -> Result<T, ErrorCode>,
@@ -437,7 +430,7 @@ impl GroupCoordinator {
 
     /// Calls `read` for every coordinator of this broker. Errors are those of coordinators that are
     /// not ready.
-    pub(crate) fn each<T>(&self, read: impl FnMut(&Coordinator) -> T) -> Vec<Result<T, ErrorCode>> {
+    pub fn each<T>(&self, read: impl FnMut(&Coordinator) -> T) -> Vec<Result<T, ErrorCode>> {
         self.runtime.each(read)
     }
 

@@ -94,7 +94,7 @@ impl TransactionCoordinator {
     }
 
     /// The partitions whose coordinators have failed to load their logs, and why.
-    pub(crate) fn failed_loads(&self) -> Vec<(TopicIdPartition, Text)> {
+    pub fn failed_loads(&self) -> Vec<(TopicIdPartition, Text)> {
         self.runtime.failed_loads()
     }
 
@@ -314,7 +314,7 @@ impl TransactionCoordinator {
     }
 
     /// The transactional IDs of `owner` that nobody has used for `idle_ms`, from each coordinator.
-    pub(crate) fn idle(&self, owner: &Owner, idle_ms: i64) -> Vec<Result<Vec<String>, ErrorCode>> {
+    pub fn idle(&self, owner: &Owner, idle_ms: i64) -> Vec<Result<Vec<String>, ErrorCode>> {
         let until = self.time_before(idle_ms);
         self.runtime.each(|machine| {
             let idle = machine.unused_of(owner).into_iter().filter(|(since, _)| *since <= until);
@@ -326,7 +326,7 @@ impl TransactionCoordinator {
     ///
     /// # Errors
     /// TRANSACTIONAL_ID_NOT_FOUND, and INVALID_TXN_STATE if it is in use.
-    pub(crate) async fn delete_idle(
+    pub async fn delete_idle(
         &self,
         id: &str,
         owner: &Owner,
