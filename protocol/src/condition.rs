@@ -28,9 +28,6 @@ variants! {
         9 => AuditLogUnwritable { error: Text },
         /// The cluster does not own the bucket. Only the controller reports it.
         10 => BucketUnusable { reason: Text },
-        11 => BucketFailure { activity: BucketActivity, error: Text },
-        /// An activity fails for this partition, and maybe for others.
-        12 => PartitionBucketFailure { activity: BucketActivity, topic: String, partition: PartitionIndex, error: Text },
         /// The bucket lacks offsets of this partition. `damaged_count` includes all such partitions.
         13 => BucketDamage { topic: String, partition: PartitionIndex, start: Offset, last: Offset, damaged_count: u64 },
         /// Replaces `BucketDamage` for a user who may not describe the topic.
@@ -46,6 +43,11 @@ variants! {
         18 => BudgetNearlyFull { state: StateKind, key: String, held: u64, limit: u64, owners: Vec<OwnerUsage> },
         /// The budgets together allow more than `memory.bytes_max`.
         19 => MemoryOvercommitted { budget_bytes: u64, bytes_max: u64 },
+        /// A background job has work, and makes no progress. `activity` follows "cannot". Unless `is_fault`
+        /// is set, a user may have caused it, and the cluster stays healthy.
+        20 => FailedJob { activity: Text, error: Text, is_fault: bool },
+        /// The same for this partition, and for `other_count` more.
+        21 => FailedPartitionJob { activity: Text, topic: String, partition: PartitionIndex, other_count: u64, error: Text, is_fault: bool },
         /// The cluster has a bucket, but uploads no records of `topic` and of `other_count` more topics.
         30 => NotBackedUp { topic: String, other_count: u64 },
         /// The next cut is `late_ms` overdue. It waits for this partition, and for `other_count` more.
@@ -59,6 +61,8 @@ variants! {
         41 => MirrorSplit { topic: String, other_count: u64 },
         /// The offsets that were copied from this source are too old. Only the controller reports it.
         42 => MirrorOffsetsOld { source: String, age_ms: i64 },
+        /// Replaces `MirrorHalted` for a user who may not describe the topic.
+        43 => HiddenMirrorHalted,
         /// This share group keeps the offsets of failed records. Only its coordinator reports it.
         50 => DeadLetters { group: String },
         /// Clients cannot use these partitions, or some of their records. `error` is that of the
@@ -138,21 +142,6 @@ coded! {
         FailedCoordinator = 5 => "the coordinator fails to load the log",
     }
 
-    /// What a broker does with the bucket.
-    BucketActivity {
-        Open = 0 => "open the bucket",
-        Load = 1 => "load a partition from the bucket, which has no leader until then",
-        LoadProducers = 2 => "load lost producer state from the bucket, without which a leader rejects idempotent producers",
-        Repair = 3 => "repair corrupt records from the bucket",
-        Upload = 4 => "upload records",
-        Backup = 5 => "write a backup",
-        DeleteLocalCopies = 6 => "delete the local copies of uploaded records",
-        DeleteSetAside = 7 => "find the records of a removed replica in the bucket",
-        DeleteGarbage = 8 => "delete garbage from the bucket",
-        Audit = 9 => "list the objects in the bucket",
-        RewriteManifests = 10 => "rewrite missing or corrupt manifests in the bucket",
-    }
-
     /// A risk in the settings or the machine of a broker.
     SetupRisk {
         WrongClock = 0 => "has paused compaction and expiry, because its clock does not agree with a \
@@ -183,7 +172,7 @@ impl Condition {
     pub fn resource(&self) -> Resource<'_> {
         match self {
             Self::OnlyReplica { topic, .. }
-            | Self::PartitionBucketFailure { topic, .. }
+            | Self::FailedPartitionJob { topic, .. }
             | Self::NotBackedUp { topic, .. }
             | Self::BackupHeldBack { topic, .. }
             | Self::LostRecordsInBackup { topic, .. }
@@ -203,8 +192,9 @@ impl Condition {
             | Self::TokenKeysUnavailable { .. }
             | Self::AuditLogUnwritable { .. }
             | Self::BucketUnusable { .. }
-            | Self::BucketFailure { .. }
+            | Self::FailedJob { .. }
             | Self::HiddenBucketDamage
+            | Self::HiddenMirrorHalted
             | Self::HiddenTopics
             | Self::HiddenUnavailablePartitions { .. }
             | Self::PartitionCounts { .. }
@@ -239,17 +229,22 @@ impl Condition {
 
     fn without_name(&self) -> Option<Self> {
         match *self {
-            Self::PartitionBucketFailure { activity, .. } => {
+            Self::FailedPartitionJob { ref activity, is_fault, .. } => {
                 let error = Text::new("the error concerns a topic that you may not describe");
-                Some(Self::BucketFailure { activity, error })
+                Some(Self::FailedJob { activity: activity.clone(), error, is_fault })
             }
+            Self::MirrorHalted { .. } => Some(Self::HiddenMirrorHalted),
             Self::BucketDamage { .. } => Some(Self::HiddenBucketDamage),
             Self::UnavailablePartitions { fault, .. } => {
                 Some(Self::HiddenUnavailablePartitions { fault })
             }
             Self::BackupHeldBack { .. } => {
                 let error = Text::new("it waits for a topic that you may not describe");
-                Some(Self::BucketFailure { activity: BucketActivity::Backup, error })
+                Some(Self::FailedJob {
+                    activity: Text::new("write a backup"),
+                    error,
+                    is_fault: false,
+                })
             }
             _ => None,
         }
@@ -306,9 +301,13 @@ impl fmt::Display for Condition {
             }
             Self::AuditLogUnwritable { error } => write!(f, "cannot write its audit log: {error}"),
             Self::BucketUnusable { reason } => write!(f, "cannot use the bucket: {reason}"),
-            Self::BucketFailure { activity, error } => write!(f, "cannot {activity}: {error}"),
-            Self::PartitionBucketFailure { activity, topic, partition, error } => {
-                write!(f, "cannot {activity}: {topic}/{partition}: {error}")
+            Self::FailedJob { activity, error, .. } => write!(f, "cannot {activity}: {error}"),
+            Self::FailedPartitionJob { activity, topic, partition, other_count, error, .. } => {
+                write!(f, "cannot {activity}: {topic}/{partition}")?;
+                if *other_count > 0 {
+                    write!(f, " and {other_count} more")?;
+                }
+                write!(f, ": {error}")
             }
             Self::BucketDamage { topic, partition, start, last, damaged_count } => write!(
                 f,
@@ -402,6 +401,9 @@ impl fmt::Display for Condition {
             Self::HiddenBucketDamage => f.write_str(
                 "has found that the bucket lacks offsets of a topic that you may not describe",
             ),
+            Self::HiddenMirrorHalted => {
+                f.write_str("reports that a mirror that you may not describe has halted")
+            }
             Self::HiddenTopics => f.write_str("has topics that you may not describe"),
             Self::LookupFailure { broker, error } => {
                 write!(f, "cannot reach broker {broker}, and has {error}")

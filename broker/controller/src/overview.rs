@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerIntent, MetadataImage};
-use varve_protocol::condition::{BrokerFault, BucketActivity, Condition};
+use varve_protocol::condition::{BrokerFault, Condition};
 
 pub use self::health::{Problem, Warning};
 pub use crate::balancer::STOP_PERMIT_MS;
@@ -123,8 +123,8 @@ impl BrokerOverview {
         let reported =
             self.conditions.iter().filter_map(|condition| Problem::of(self.id, condition));
         reported
-            .filter(move |problem| {
-                ejection.is_none() || !matches!(problem, Problem::SickBroker { .. })
+            .filter(|problem| {
+                self.ejected_for.is_none() || !matches!(problem, Problem::SickBroker { .. })
             })
             .chain(ejection)
     }
@@ -449,17 +449,8 @@ impl ClusterOverview {
     fn unavailable_partitions(&self) -> Vec<String> {
         let mut names = BTreeSet::new();
         for condition in self.conditions() {
-            match condition {
-                Condition::UnavailablePartitions { topic, partitions, .. } => {
-                    names.extend(partitions.iter().map(|partition| (topic, *partition)));
-                }
-                Condition::PartitionBucketFailure {
-                    activity: BucketActivity::Load | BucketActivity::LoadProducers,
-                    topic,
-                    partition,
-                    ..
-                } => _ = names.insert((topic, *partition)),
-                _ => {}
+            if let Condition::UnavailablePartitions { topic, partitions, .. } = condition {
+                names.extend(partitions.iter().map(|partition| (topic, *partition)));
             }
         }
         names.into_iter().map(|(topic, partition)| format!("{topic}/{partition}")).collect()
@@ -671,21 +662,19 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_cannot_be_loaded_is_not_healthy() {
+    fn a_failed_job_is_a_problem_unless_a_user_may_have_caused_it() {
         let mut overview = overview(&[(&[2], &[2], Some(2), 1)]);
-        overview.brokers[0].conditions.push(failure(BucketActivity::Upload));
+        overview.brokers[0].conditions.push(failure(false));
         assert!(overview.health().is_healthy());
-        let activity = BucketActivity::Load;
-        overview.brokers[1].conditions.push(failure(activity));
-        assert_eq!(
-            overview.health().problems,
-            [Problem::FailedLoad { activity, broker: 2 }].into()
-        );
+        overview.brokers[1].conditions.push(failure(true));
+        assert_eq!(overview.health().reasons(), ["broker 2 cannot upload records"]);
     }
 
-    fn failure(activity: BucketActivity) -> Condition {
-        Condition::PartitionBucketFailure {
-            activity,
+    fn failure(is_fault: bool) -> Condition {
+        Condition::FailedPartitionJob {
+            activity: Text::new("upload records"),
+            is_fault,
+            other_count: 0,
             topic: "secret".to_owned(),
             partition: PartitionIndex(0),
             error: Text::new("see varve topic describe secret"),
@@ -708,9 +697,15 @@ mod tests {
             partitions: vec![PartitionIndex(0)],
             error: Text::new("secret"),
         };
-        let others =
-            [damage, unavailable, Condition::OnlyReplica { topic: topic(), other_count: 0 }];
-        for condition in BucketActivity::ALL.iter().copied().map(failure).chain(others) {
+        let reason = varve_protocol::mirror::HaltReason::Diverged;
+        let halted = Condition::MirrorHalted { topic: topic(), reason, other_count: 0 };
+        let others = [
+            damage,
+            unavailable,
+            halted,
+            Condition::OnlyReplica { topic: topic(), other_count: 0 },
+        ];
+        for condition in [true, false].map(failure).into_iter().chain(others) {
             let [full, restricted] = [true, false].map(|sees| {
                 let mut overview = overview(&[]);
                 overview.brokers[0].conditions =

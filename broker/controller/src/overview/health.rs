@@ -2,11 +2,12 @@
 
 use std::fmt;
 
-use varve_protocol::condition::{BrokerFault, BucketActivity, Condition, PartitionFault};
+use varve_protocol::codec::Text;
+use varve_protocol::condition::{BrokerFault, Condition, PartitionFault};
 
 /// Makes a cluster unhealthy. It names no topic, so all users get the same problems. They are
 /// printed in the order of the variants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Problem {
     NoController,
     NoHealthyMajority,
@@ -23,17 +24,17 @@ pub enum Problem {
         fault: PartitionFault,
         broker: i32,
     },
-    /// The metadata names a leader for such a partition, but clients cannot use it.
-    FailedLoad {
-        activity: BucketActivity,
-        broker: i32,
-    },
     UnusableBucket,
     DamagedBucket,
     BrokersDown(usize),
     Leaderless(usize),
     UnderMinIsr(usize),
     UnderReplicated(usize),
+    HaltedMirror,
+    FailedJob {
+        activity: Text,
+        broker: i32,
+    },
 }
 
 /// Needs attention, or explains a [`Problem`].
@@ -71,10 +72,12 @@ impl Problem {
             | Condition::HiddenUnavailablePartitions { fault } => {
                 Some(Self::UnavailablePartitions { fault, broker })
             }
-            Condition::BucketFailure { activity, .. }
-            | Condition::PartitionBucketFailure { activity, .. } => {
-                matches!(activity, BucketActivity::Load | BucketActivity::LoadProducers)
-                    .then_some(Self::FailedLoad { activity, broker })
+            Condition::FailedJob { ref activity, is_fault, .. }
+            | Condition::FailedPartitionJob { ref activity, is_fault, .. } => {
+                is_fault.then(|| Self::FailedJob { activity: activity.clone(), broker })
+            }
+            Condition::MirrorHalted { .. } | Condition::HiddenMirrorHalted => {
+                Some(Self::HaltedMirror)
             }
             Condition::BucketUnusable { .. } => Some(Self::UnusableBucket),
             Condition::BucketDamage { .. } | Condition::HiddenBucketDamage => {
@@ -88,7 +91,6 @@ impl Problem {
             | Condition::NotBackedUp { .. }
             | Condition::BackupHeldBack { .. }
             | Condition::LostRecordsInBackup { .. }
-            | Condition::MirrorHalted { .. }
             | Condition::MirrorSplit { .. }
             | Condition::MirrorOffsetsOld { .. }
             | Condition::DeadLetters { .. }
@@ -122,7 +124,8 @@ impl fmt::Display for Problem {
             Self::UnavailablePartitions { fault, broker } => {
                 write!(f, "broker {broker} cannot serve a partition, because {fault}")
             }
-            Self::FailedLoad { activity, broker } => write!(f, "broker {broker} cannot {activity}"),
+            Self::HaltedMirror => write!(f, "a mirror has halted"),
+            Self::FailedJob { activity, broker } => write!(f, "broker {broker} cannot {activity}"),
             Self::UnusableBucket => write!(f, "the cluster cannot use its bucket"),
             Self::DamagedBucket => write!(f, "objects in the bucket are missing or corrupt"),
             Self::BrokersDown(1) => write!(f, "1 broker is down"),

@@ -165,3 +165,15 @@ impl RecoveryProgress {
         self.is_finished.load(Ordering::Acquire)
     }
 }
+
+/// Space is low while less than 5 % of the disk, or less than twice the minimum, is free.
+#[must_use]
+pub fn low_space_bytes(space: DiskSpace, free_bytes_min: u64) -> u64 {
+    (space.total_bytes / 20).max(free_bytes_min.saturating_mul(2))
+}
+
+/// Space is also low while less than 5 % of the inodes are free.
+#[must_use]
+pub fn low_inodes(inodes: Inodes) -> u64 {
+    inodes.total / 20
+}

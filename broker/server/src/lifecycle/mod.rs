@@ -30,5 +30,4 @@ mod space;
 mod start;
 
 pub use process::{RunningBroker, start};
-pub(crate) use space::{low_inodes, low_space_bytes};
 pub use start::{Launched, ServingEnded, Setup, launch};

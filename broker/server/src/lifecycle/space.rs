@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use varve_runtime::vitals::SpaceLevel;
+use varve_runtime::vitals::{SpaceLevel, low_inodes, low_space_bytes};
 use varve_runtime::{clock, spawn};
-use varve_storage::{AnyDisk, AppendOrigin, Disk, DiskSpace, Inodes};
+use varve_storage::{AnyDisk, AppendOrigin, Disk, DiskSpace};
 
 use super::set_aside::SetAsideMonitor;
 use crate::broker::Broker;
@@ -92,16 +92,6 @@ pub(super) async fn monitor_disk_space(
     }
 }
 
-/// Space is low while less than 5 % of the disk, or less than twice the minimum, is free.
-pub(crate) fn low_space_bytes(space: DiskSpace, free_bytes_min: u64) -> u64 {
-    (space.total_bytes / 20).max(free_bytes_min.saturating_mul(2))
-}
-
-/// Space is also low while less than 5 % of the inodes are free.
-pub(crate) fn low_inodes(inodes: Inodes) -> u64 {
-    inodes.total / 20
-}
-
 fn space_level(space: DiskSpace, free_bytes_min: u64, rejects: bool) -> SpaceLevel {
     let is_low = space.free_bytes < low_space_bytes(space, free_bytes_min)
         || space.inodes.is_some_and(|inodes| inodes.free < low_inodes(inodes));
@@ -114,6 +104,8 @@ fn space_level(space: DiskSpace, free_bytes_min: u64, rejects: bool) -> SpaceLev
 
 #[cfg(test)]
 mod tests {
+    use varve_storage::Inodes;
+
     use super::*;
 
     #[test]
