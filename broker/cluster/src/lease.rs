@@ -23,8 +23,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// How long a request waits for an expired lease. A new controller or a busy machine interrupts the
 /// lease for a moment, and some clients never read again after an error to an OffsetFetch
@@ -36,23 +38,50 @@ const SLOW_HEARTBEATS_MIN: u32 = 10;
 
 #[derive(Debug)]
 pub struct Lease {
+    is_alone: bool,
     /// The end of the lease. `None` until a heartbeat has succeeded.
     until: watch::Sender<Option<MonotonicMs>>,
     is_given_up: AtomicBool,
     slow_heartbeats: AtomicU32,
 }
 
-impl Default for Lease {
-    fn default() -> Self {
+impl Lease {
+    /// The only broker of a cluster needs no lease.
+    #[must_use]
+    pub fn new(is_alone: bool) -> Self {
         Self {
+            is_alone,
             until: watch::Sender::new(None),
             is_given_up: AtomicBool::new(false),
             slow_heartbeats: AtomicU32::new(0),
         }
     }
-}
 
-impl Lease {
+    /// Whether data that was just read from partitions led by this broker was the latest. That is
+    /// the case while no other broker can be their leader.
+    #[must_use]
+    pub fn is_up_to_date(&self) -> bool {
+        self.is_alone || self.holds(clock::monotonic()) || sabotage::is_on(Sabotage::NoLease)
+    }
+
+    /// Runs a request that a coordinator may confirm from its memory. A replaced coordinator would
+    /// take it for the retry of an earlier one.
+    ///
+    /// # Errors
+    /// COORDINATOR_NOT_AVAILABLE without a lease, or the error of the request.
+    pub async fn guard<T>(
+        &self,
+        request: impl Future<Output = Result<T, ErrorCode>>,
+    ) -> Result<T, ErrorCode> {
+        if !self.is_up_to_date() {
+            self.wait_for_renewal_or_timeout().await;
+            if !self.is_up_to_date() {
+                return Err(ErrorCode::CoordinatorNotAvailable);
+            }
+        }
+        request.await
+    }
+
     /// A heartbeat that was sent at this time has succeeded: this broker was not fenced.
     pub fn on_heartbeat_response(&self, sent_at: MonotonicMs, lease_ms: i64) {
         let until = Some(sent_at.after(lease_ms));
@@ -129,7 +158,7 @@ mod tests {
 
     #[test]
     fn the_lease_starts_when_the_confirmed_heartbeat_was_sent() {
-        let lease = Lease::default();
+        let lease = Lease::new(false);
         assert!(!lease.holds(MonotonicMs(0)));
         lease.on_heartbeat_response(MonotonicMs(1_000), LEASE_MS);
         assert!(lease.holds(MonotonicMs(1_000 + LEASE_MS - 1)));

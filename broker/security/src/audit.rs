@@ -79,7 +79,7 @@ pub struct Audit {
 
 /// Events to write, as lines of JSON.
 #[derive(Debug)]
-pub(crate) struct Lines {
+pub struct Lines {
     pub all: Vec<String>,
     /// Those of `all` that are administrative operations.
     pub changes: Vec<String>,

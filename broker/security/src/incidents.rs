@@ -12,7 +12,7 @@ pub const INCIDENTS_MAX: usize = 200;
 const PAUSE_MS_MAX: i64 = 60_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct Incidents {
+pub struct Incidents {
     /// Locked to count one incident, and for a copy.
     by_tag: Mutex<BTreeMap<Option<u32>, BTreeMap<IncidentKind, Incident>>>,
 }

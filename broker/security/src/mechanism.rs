@@ -9,7 +9,7 @@ use super::authority::{Proof, Refusal};
 use super::caller::Caller;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mechanism {
+pub enum Mechanism {
     Plain,
     Scram(ScramMechanism),
     OAuthBearer,

@@ -23,7 +23,7 @@ pub struct Tenant {
 
 /// The users and the addresses that are connected.
 #[derive(Debug)]
-pub(crate) struct Tenants {
+pub struct Tenants {
     shares: Arc<Shares>,
     /// Locked for a lookup.
     connected: Mutex<Connected>,

@@ -19,8 +19,9 @@ use varve_groups::coordinator::transactions::marker_writer::MarkerWriter;
 use varve_groups::coordinator::transactions::verified_partitions::VerifiedPartitions;
 use varve_groups::lag::LagMeter;
 use varve_groups::share::ShareLeader;
-use varve_metadata::topic_config::CLEANUP_PAUSED;
-use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE};
+use varve_jobs::Jobs;
+use varve_jobs::remote::RemoteStorage;
+use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use varve_net::listener::{Admission, DescriptorPlan};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::replica_fetch::ReplicationThrottle;
@@ -37,16 +38,13 @@ use varve_runtime::metrics::Metrics;
 use varve_runtime::turns::Turns;
 use varve_runtime::vitals::Vitals;
 use varve_runtime::{Executor, clock};
-use varve_sabotage::{self as sabotage, Sabotage};
 use varve_security::Security;
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
 use crate::connections::{ClosedConnection, Connections};
 use crate::health_samples::HealthSamples;
 use crate::history::History;
-use crate::mirroring::Mirrors;
 use crate::relay_links::Relays;
-use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 
 /// A broker without a lease for this long has lost its controller. An election takes less time.
@@ -77,7 +75,7 @@ pub struct Broker {
     pub(crate) fetch_sessions: SessionCache,
     pub(crate) shares: ShareLeader,
     pub(crate) remote: Arc<RemoteStorage>,
-    pub(crate) mirrors: Mirrors,
+    pub(crate) jobs: Jobs,
     pub(crate) connections: Connections,
     pub(crate) metadata_responses: ResponseCache,
     pub(crate) marker_writer: MarkerWriter,
@@ -91,10 +89,7 @@ pub struct Broker {
     pub(crate) relays: Option<Relays>,
     /// Limits what this broker sends to replicas that are not in sync.
     pub(crate) throttle: Arc<ReplicationThrottle>,
-    /// Held while replicas or a permit are planned, which reads all partitions.
-    pub(crate) planning: tokio::sync::Mutex<()>,
-    /// Not used in a cluster of one broker.
-    pub(crate) lease: Lease,
+    pub(crate) lease: Arc<Lease>,
     /// Guards the samples; held briefly, and never while the disk is used.
     pub(crate) health_samples: Mutex<HealthSamples>,
     pub(crate) lag: LagMeter,
@@ -167,13 +162,6 @@ impl Broker {
         is_suspended.then(|| disk_fault(&self.health_report()).unwrap_or(BrokerFault::SlowDisk))
     }
 
-    /// Whether neither this broker nor the cluster has paused cleanup, and this broker would have learned of a pause.
-    pub(crate) fn may_clean_up(&self, image: &MetadataImage) -> bool {
-        !self.is_cleanup_paused
-            && !self.metadata.layers(image).broker_boolean(CLEANUP_PAUSED)
-            && self.metadata.lease().holds(clock::monotonic())
-    }
-
     /// Whether no controller responds to this broker's heartbeats.
     pub(crate) fn has_lost_controller(&self) -> bool {
         let lapsed_ms = self.lease.lapsed_ms(clock::monotonic());
@@ -225,9 +213,7 @@ impl Broker {
     /// Whether data that was just read from partitions led by this broker was the latest. That is
     /// the case while no other broker can be their leader.
     pub(crate) fn is_up_to_date(&self) -> bool {
-        self.forwarder.is_none()
-            || self.lease.holds(clock::monotonic())
-            || sabotage::is_on(Sabotage::NoLease)
+        self.lease.is_up_to_date()
     }
 
     /// Like [`Self::is_up_to_date`], for one partition. A planned handover does not end the lease.
@@ -274,23 +260,5 @@ impl Broker {
         };
         let is_valid = code == ErrorCode::None || (self.is_up_to_date() && !has_handed_over());
         if is_valid { code } else { ErrorCode::NotCoordinator }
-    }
-
-    /// Runs a request that a coordinator may confirm from its memory. A replaced coordinator would
-    /// take it for the retry of an earlier one.
-    ///
-    /// # Errors
-    /// COORDINATOR_NOT_AVAILABLE without a lease, or the error of the request.
-    pub(crate) async fn with_lease<T>(
-        &self,
-        request: impl Future<Output = Result<T, ErrorCode>>,
-    ) -> Result<T, ErrorCode> {
-        if !self.is_up_to_date() {
-            self.until_up_to_date().await;
-            if !self.is_up_to_date() {
-                return Err(ErrorCode::CoordinatorNotAvailable);
-            }
-        }
-        request.await
     }
 }

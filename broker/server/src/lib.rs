@@ -1,6 +1,6 @@
 //! The varve broker, as a library. The crate `varve-cli` contains the program that runs it.
 //!
-//! Each module uses only those below it:
+//! It connects the crates `cluster`, `security`, `groups` and `jobs`. Each module uses only those below it:
 //!
 //! ```text
 //! lifecycle       starts and stops everything
@@ -8,17 +8,10 @@
 //! membership      registers the broker, sends heartbeats, and serves other brokers
 //! http            probes, metrics, and the users of the console
 //! handlers        the requests of clients
-//! tiering         uploads records, writes backups, and deletes garbage
 //! broker          the state that the handlers share
-//! lag             measures how far groups are behind
-//! coordinator     runs the state machines of groups and transactions
-//! security        logins, ACLs, quotas and the audit log
-//! forward         sends requests to the controller
-//! metadata_log    this broker's member of the quorum, and its copy of the metadata
 //! ```
 #![forbid(unsafe_code)]
 
-mod balancing;
 pub mod broker;
 mod connections;
 mod handlers;
@@ -27,22 +20,19 @@ mod history;
 pub mod http;
 pub mod lifecycle;
 mod membership;
-mod mirroring;
 mod pattern;
 mod ports;
 mod re2;
 pub mod recovery;
 mod relay_links;
-mod remote;
 mod response_cache;
 mod secrets;
 pub mod start_error;
-mod tiering;
-mod undo;
 mod volume_load;
 
 pub use handlers::permissions_table;
 pub use secrets::check_files;
+pub use varve_jobs::{JobFaults, activities as job_activities};
 pub use varve_net::listener::certificate_hosts;
 
 /// Checks and prints the files of a data directory; does not change them.

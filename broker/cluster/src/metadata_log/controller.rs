@@ -1,6 +1,9 @@
 //! Access to the controller and to the state of the quorum.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
@@ -42,6 +45,49 @@ impl MetadataHandle {
     #[must_use]
     pub fn is_controller(&self) -> bool {
         self.controller() == Some(self.broker_id())
+    }
+
+    /// The term in which this broker is the active controller, if it is.
+    fn controller_term(&self) -> Option<u64> {
+        self.is_controller().then(|| self.shared.status.borrow().role.term)
+    }
+
+    /// Waits until this broker is the active controller. Returns its term.
+    pub async fn until_controller(&self) -> u64 {
+        let mut controllers = self.watch_controller();
+        loop {
+            if let Some(term) = self.controller_term() {
+                return term;
+            }
+            if controllers.changed().await.is_err() {
+                // The broker is shutting down.
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Runs `work` as long as this broker is the controller of this term. `None` if that ends first.
+    pub async fn during_term<T>(&self, term: u64, work: impl Future<Output = T>) -> Option<T> {
+        let mut controllers = self.watch_controller();
+        let mut changes = pin!(async {
+            while controllers.changed().await.is_ok() {}
+            std::future::pending::<()>().await;
+        });
+        let mut work = pin!(work);
+        poll_fn(|context| {
+            // It only wakes this task.
+            let _ = changes.as_mut().poll(context);
+            if self.controller_term() != Some(term) {
+                return Poll::Ready(None);
+            }
+            work.as_mut().poll(context).map(Some)
+        })
+        .await
+    }
+
+    /// Like [`Self::during_term`], for the current term.
+    pub async fn while_controller<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        self.during_term(self.controller_term()?, work).await
     }
 
     /// A receiver that is notified when the controller changes.

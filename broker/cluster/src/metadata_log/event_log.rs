@@ -16,7 +16,7 @@ pub trait EventAudit: std::fmt::Debug + Send + Sync {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct EventLog {
+pub struct EventLog {
     /// Held while events are added or copied.
     events: Mutex<VecDeque<Event>>,
     audit: OnceLock<Arc<dyn EventAudit>>,

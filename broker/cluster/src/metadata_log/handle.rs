@@ -84,7 +84,7 @@ pub(super) struct MetadataState {
 
 /// The last messages of another member of the quorum.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Contact {
+pub struct Contact {
     pub at: MonotonicMs,
     /// The last message at a time when it had all committed entries.
     pub caught_up_at: Option<MonotonicMs>,

@@ -20,7 +20,7 @@ type ResponseSender = oneshot::Sender<HeartbeatOutcome>;
 
 /// A question to the quorum: does this broker still lead?
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Round {
+pub(crate) struct Round {
     pub number: u64,
     /// Send it now instead of with the next heartbeat.
     pub is_urgent: bool,
@@ -48,7 +48,12 @@ impl Default for PendingHeartbeats {
 impl PendingHeartbeats {
     /// Holds the response until a quorum round that starts after this call has completed. Responses
     /// that grant no lease (errors, fenced and sick brokers, shutdowns) are sent at once.
-    pub fn push(&mut self, response: HeartbeatOutcome, wants_shutdown: bool, to: ResponseSender) {
+    pub(crate) fn push(
+        &mut self,
+        response: HeartbeatOutcome,
+        wants_shutdown: bool,
+        to: ResponseSender,
+    ) {
         let grants_lease = response.code == ErrorCode::None && !response.is_fenced;
         if !grants_lease || response.withholds_lease || wants_shutdown {
             send(to, response);
@@ -70,7 +75,7 @@ impl PendingHeartbeats {
     }
 
     /// Sends the responses that wait for rounds up to `confirmed`.
-    pub fn respond(&mut self, confirmed: u64) {
+    pub(crate) fn respond(&mut self, confirmed: u64) {
         self.done = self.done.max(confirmed);
         while let Some((_, response, to)) =
             self.waiting.pop_front_if(|(round, ..)| *round <= confirmed)
@@ -80,7 +85,7 @@ impl PendingHeartbeats {
     }
 
     /// Another broker is the controller, or none is.
-    pub fn reject(&mut self) {
+    pub(crate) fn reject(&mut self) {
         self.done = self.begun;
         self.is_new = true;
         for (_, _, to) in self.waiting.drain(..) {

@@ -31,7 +31,7 @@ type OutcomeSender<C> = oneshot::Sender<Result<<C as Change>::Outcome, ChangeErr
 type OutcomeReceiver<C> = oneshot::Receiver<Result<<C as Change>::Outcome, ChangeError>>;
 
 /// A change for the queue, and the receiver of its result.
-pub fn queued<C: Change>(
+pub(crate) fn queued<C: Change>(
     change: C,
     actor: Actor,
     now: TimestampMs,

@@ -5,16 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use varve_controller::plan::{plan_create_topic, plan_register_broker};
 use varve_controller::{BrokerRegistration, NewTopic, PlanSettings};
-use varve_metadata::record::MetadataRecord;
+use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::topic_config::{PartitionConfig, StaticConfig};
-use varve_metadata::{Endpoint, MetadataImage, decode_batch};
+use varve_metadata::{Delta, Endpoint, MetadataImage, decode_batch};
 use varve_partition::shard::{
     HostError, HostFuture, HostResults, HostedLog, PartitionHost, PartitionRole, RemovalCause,
     RemovedReplica,
 };
 use varve_protocol::release::Release;
-use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, TopicId, TopicIdPartition};
 use varve_replication::quorum::{
     HardState, LogEntry, Payload, Persist, QuorumOptions, QuorumSnapshot, RecoveredQuorum,
 };
@@ -282,4 +283,26 @@ pub(super) fn registration(id: i32, rack: Option<&str>) -> BrokerRegistration {
         directory: DirectoryId(u128::try_from(id).unwrap() + 70),
         release: Release::default(),
     }
+}
+
+/// An image with brokers 1 to `brokers`, and topics `(name, partitions)` with ids 1, 2, 3 …
+pub fn image_with(brokers: i32, topics: &[(&str, i32)]) -> MetadataImage {
+    let mut image = MetadataImage::default();
+    apply(&mut image, &[ClusterIdRecord { id: "MkU3OEVBNTcwNTJENDM2Qg".to_owned() }.into()]);
+    for id in 1..=brokers {
+        let rack = format!("r{id}");
+        let records = plan_register_broker(&image, &registration(id, Some(&rack)));
+        apply(&mut image, &records);
+    }
+    for (id, (name, partitions)) in (1..).zip(topics) {
+        let request = NewTopic { partition_count: Some(*partitions), ..NewTopic::named(*name) };
+        let planned =
+            plan_create_topic(&image, &PlanSettings::default(), &request, TopicId(id)).unwrap();
+        apply(&mut image, &planned.records);
+    }
+    image
+}
+
+pub(super) fn apply(image: &mut MetadataImage, records: &[MetadataRecord]) -> Delta {
+    image.apply_all(records).unwrap()
 }

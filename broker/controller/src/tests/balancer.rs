@@ -494,7 +494,10 @@ fn a_move_waits_while_a_permit_needs_the_old_replicas() {
         let permit = is_wanted.then(StopPermit::default);
         let epoch = cluster.image.broker(id).unwrap().epoch;
         cluster.apply(&[StopPermitRecord { id, epoch, permit }.into()]);
-        assert_eq!(apply_topic_rules(&cluster.image, &cluster.fixed).len(), may_finish.into());
+        assert_eq!(
+            apply_topic_rules(&cluster.image, &cluster.fixed).len(),
+            usize::from(may_finish)
+        );
     }
     let expected = "the move of t/0 may wait while broker 4 has a permit to stop";
     assert_eq!(why_waiting(&cluster.situation()), [expected]);

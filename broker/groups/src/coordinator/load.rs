@@ -50,7 +50,7 @@ pub struct LoadedLog<R> {
 ///
 /// # Errors
 /// [`LoadError`]; nothing of the log can be used then.
-pub fn load<D: Disk, R: LogReplay>(
+pub(crate) fn load<D: Disk, R: LogReplay>(
     reader: &LogReader<D>,
     end: Offset,
 ) -> Result<LoadedLog<R>, LoadError> {

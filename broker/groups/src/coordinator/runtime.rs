@@ -56,7 +56,7 @@ struct RuntimeState<K: CoordinatorKind> {
 impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     /// Starts the coordinators of the partitions that this broker leads, and follows the metadata
     /// until [`CoordinatorRuntime::close`].
-    pub fn start(kind: K, metadata: MetadataHandle, partitions: Partitions) -> Self {
+    pub(crate) fn start(kind: K, metadata: MetadataHandle, partitions: Partitions) -> Self {
         let context = CoordinatorContext {
             kind,
             metadata,
@@ -80,7 +80,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         runtime
     }
 
-    pub fn metadata(&self) -> &MetadataHandle {
+    pub(crate) fn metadata(&self) -> &MetadataHandle {
         &self.shared.context.metadata
     }
 
@@ -173,7 +173,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     ///
     /// # Errors
     /// COORDINATOR_NOT_AVAILABLE when the topic cannot be created now.
-    pub async fn ensure(&self) -> Result<i32, ErrorCode> {
+    pub(crate) async fn ensure(&self) -> Result<i32, ErrorCode> {
         let count = self.partition_count();
         if let Some(count) = count
             && !self.shared.coordinators.read().is_empty()
@@ -248,7 +248,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     ///
     /// # Errors
     /// When this broker does not coordinate the ID.
-    pub async fn step<T>(
+    pub(crate) async fn step<T>(
         &self,
         id: &str,
         input: impl FnOnce(&mut K::Machine, Now) -> T,
@@ -279,7 +279,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     }
 
     /// The broker that coordinates an ID, according to this broker's metadata.
-    pub fn leader_of(&self, id: &str) -> Option<BrokerId> {
+    pub(crate) fn leader_of(&self, id: &str) -> Option<BrokerId> {
         let image = self.metadata().committed();
         let topic = image.topic(K::TOPIC.name()).filter(|topic| topic.partition_count() > 0)?;
         topic.partition(PartitionIndex(partition_of(id, topic.partition_count())))?.leader
@@ -289,7 +289,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     ///
     /// # Errors
     /// When this broker does not coordinate the ID, or stops doing so.
-    pub async fn ask(
+    pub(crate) async fn ask(
         &self,
         id: &str,
         input: impl FnOnce(&mut K::Machine, Now, Token),
@@ -343,7 +343,10 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
 
     /// Calls `read` for every coordinator of this broker. Errors are those of coordinators that are
     /// not ready.
-    pub fn each<T>(&self, mut read: impl FnMut(&K::Machine) -> T) -> Vec<Result<T, ErrorCode>> {
+    pub(crate) fn each<T>(
+        &self,
+        mut read: impl FnMut(&K::Machine) -> T,
+    ) -> Vec<Result<T, ErrorCode>> {
         let coordinators = self.coordinators();
         coordinators
             .iter()
@@ -355,7 +358,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     }
 
     /// The partitions whose coordinators have failed to load their logs, and why.
-    pub fn failed_loads(&self) -> Vec<(TopicIdPartition, Text)> {
+    pub(crate) fn failed_loads(&self) -> Vec<(TopicIdPartition, Text)> {
         let coordinators = self.coordinators().into_iter();
         coordinators
             .filter_map(|coordinator| Some((coordinator.partition, coordinator.load_error()?)))
@@ -363,7 +366,10 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     }
 
     /// Calls `read` for every coordinator that is ready, with its partition and leader epoch.
-    pub fn each_active(&self, mut read: impl FnMut(TopicIdPartition, LeaderEpoch, &K::Machine)) {
+    pub(crate) fn each_active(
+        &self,
+        mut read: impl FnMut(TopicIdPartition, LeaderEpoch, &K::Machine),
+    ) {
         for coordinator in self.coordinators() {
             let Some(epoch) = coordinator.epoch() else { continue };
             coordinator.step(|machine, _| {
@@ -376,7 +382,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
 
     /// Stops all coordinators. Pending requests receive NOT_COORDINATOR; running appends may or may
     /// not be stored.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.shared.is_closed.store(true, Ordering::SeqCst);
         for coordinator in std::mem::take(&mut *self.shared.coordinators.write()).into_values() {
             coordinator.close();

@@ -69,7 +69,7 @@ struct Allowance {
 
 impl UnreadCounter {
     /// Remembers the scans of at most `positions_max` positions.
-    pub fn new(positions_max: usize) -> Self {
+    pub(crate) fn new(positions_max: usize) -> Self {
         let scans = Scans {
             known: BTreeMap::new(),
             budget: Budget::new(positions_max.min(SCANS_MAX) as u64),
@@ -79,7 +79,7 @@ impl UnreadCounter {
     }
 
     /// One result for each position. It is unknown if this broker has no replica.
-    pub async fn count(
+    pub(crate) async fn count(
         &self,
         logs: &Partitions,
         metadata: &MetadataHandle,

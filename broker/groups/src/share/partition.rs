@@ -14,7 +14,7 @@ use varve_coordinator::window::{
 };
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::OffsetReset;
-use varve_partition::reader::{PartitionReader, ReadFailure, ReadRequest, ReadResources};
+use varve_partition::reader::{PartitionReader, ReadFailure, ReadRequest};
 use varve_partition::shard::{PartitionHandle, Waiter, Watch, WatchGuard};
 use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use varve_cluster::metadata_log::EventAudit;
 use varve_metadata::events::{CLIENT_REASON, Event};
 use varve_metadata::record::CauseRecord;
 use varve_protocol::messages::alter_history::HistoryEdit;
@@ -13,7 +14,6 @@ use varve_protocol::release::ClusterVersion;
 
 use super::RequestContext;
 use crate::broker::Broker;
-use crate::undo::send_edit;
 
 /// How long the response to the client waits for the controller.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ pub(super) async fn add_events(broker: &Broker, context: &RequestContext, events
     for events in events.chunks(EVENTS_MAX) {
         if has_history {
             let edit = HistoryEdit::AddEvents { actor: context.actor(), events: events.to_vec() };
-            let sending = Box::pin(send_edit(metadata, broker.forwarder.as_deref(), edit));
+            let sending = Box::pin(broker.controller.edit_history(edit));
             has_history = matches!(tokio::time::timeout(COMMIT_TIMEOUT, sending).await, Ok(Ok(())));
         }
         if !has_history {

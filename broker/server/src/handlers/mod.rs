@@ -24,5 +24,6 @@ pub(crate) mod transactions;
 
 pub(crate) use context::RequestContext;
 pub(crate) use dispatcher::{ClientService, handle_forwarded, handle_relayed};
+pub(crate) use groups::offset_history::{on_restore_offsets, record_offsets, restore_offsets};
 pub(crate) use handler::{HandledBy, Handler};
 pub use permissions::permissions_table;

@@ -62,8 +62,7 @@ impl Broker {
             }
         }));
         conditions.extend(self.security.conditions());
-        conditions.extend(self.remote.conditions());
-        conditions.extend(crate::mirroring::conditions(self));
+        conditions.extend(self.jobs.conditions());
         conditions.extend(self.dead_letters());
         conditions
     }

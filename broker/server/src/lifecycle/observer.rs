@@ -173,8 +173,8 @@ impl MonitoredBroker for BrokerMonitor {
             broker.security.tenants.users.write(out);
             broker.memory.write(out);
             broker.budgets.write_metrics(out);
-            broker.remote.write_metrics(out);
-            crate::mirroring::write_metrics(broker, out);
+            broker.jobs.tiering.write_metrics(out);
+            broker.write_mirrors(out);
             broker.metadata.write_quorum(out);
             broker.write_clock(out);
             broker.write_expiries(out);
@@ -182,7 +182,7 @@ impl MonitoredBroker for BrokerMonitor {
             if let Some(overview) = self.overview() {
                 http::write_cluster(&overview, out);
             }
-            let kept = crate::undo::kept_bytes(&broker.metadata.image(), &broker.partitions);
+            let kept = varve_jobs::undo::kept_bytes(&broker.metadata.image(), &broker.partitions);
             http::write_disk(&broker.config.data_dir, self.vitals.disk(), kept.values().sum(), out);
         }
     }
@@ -242,6 +242,17 @@ impl Broker {
         let image = self.metadata.image();
         let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
         partitions.any(|partition| partition.leader == own && !partition.adding.is_empty())
+    }
+
+    fn write_mirrors(&self, out: &mut Exposition) {
+        let mirroring = &self.jobs.mirroring;
+        let image = self.metadata.image();
+        let mirrors: Vec<_> =
+            image.topics().filter_map(|topic| mirroring.describe(topic)).collect();
+        let sources = image.mirror_sources().into_iter();
+        let syncs: Vec<_> =
+            sources.filter_map(|source| Some((source, mirroring.sync_progress(source)?))).collect();
+        http::write_mirrors(&mirrors, &syncs, out);
     }
 
     fn write_clock(&self, out: &mut Exposition) {

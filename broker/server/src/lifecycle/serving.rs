@@ -63,11 +63,7 @@ impl Serving {
         let watched = monitor_disk_space(Arc::clone(&self.broker), disk, stopped.clone());
         self.tasks.spawn_critical("space watch", watched);
         self.tasks.spawn("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
-        self.tasks.spawn_critical("undo", crate::undo::run(Arc::clone(&self.broker)));
-        self.tasks.spawn_critical("tiering", crate::tiering::run(Arc::clone(&self.broker)));
-        if !self.broker.mirrors.sources.is_empty() {
-            self.tasks.spawn_critical("mirrors", crate::mirroring::run(Arc::clone(&self.broker)));
-        }
+        let jobs = self.broker.jobs.start();
         self.tasks.spawn_critical("read retries", retry_failed_reads(Arc::clone(&self.broker)));
         self.tasks.spawn("labels", keep_labels(Arc::clone(&self.broker)));
         self.tasks.spawn("activity", record_activity(Arc::clone(&self.broker)));
@@ -125,6 +121,7 @@ impl Serving {
         if let Some(membership) = &self.membership {
             membership.stop();
         }
+        drop(jobs);
         self.broker.metadata.shutdown().await;
         // The publisher needs the logs for its last changes. After a timeout, these changes fail,
         // and the next start applies them.

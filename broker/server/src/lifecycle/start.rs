@@ -32,6 +32,9 @@ use varve_groups::coordinator::transactions::marker_writer::MarkerWriter;
 use varve_groups::coordinator::transactions::{MarkerSender, TransactionCoordinator};
 use varve_groups::lag::LagMeter;
 use varve_groups::share::{ShareContext, ShareLeader};
+use varve_jobs::mirroring::Sources;
+use varve_jobs::remote::RemoteStorage;
+use varve_jobs::{JobFaults, Jobs, Services};
 use varve_mirror::SourceSettings;
 use varve_net::listener::{Admission, DescriptorPlan, ServerLimits};
 use varve_net::peers::{HelloError, PeersOptions};
@@ -65,10 +68,8 @@ use crate::handlers::ClientService;
 use crate::history::History;
 use crate::http::{Hosts, MonitoredBroker, PortOptions};
 use crate::membership::{Membership, PeersTransport};
-use crate::mirroring::{Mirrors, Sources};
 use crate::ports::{ClientPort, InternalPort};
 use crate::relay_links::Relays;
-use crate::remote::RemoteStorage;
 use crate::response_cache::ResponseCache;
 use crate::secrets::Secrets;
 use crate::start_error::{JoinError, StartError};
@@ -97,6 +98,7 @@ pub struct Setup {
     pub admin_password: Option<Secret>,
     pub metadata_observer: Option<Arc<dyn MetadataObserver>>,
     pub shard_observer: Option<Arc<dyn ShardObserver>>,
+    pub job_faults: Option<Arc<dyn JobFaults>>,
     pub tier: TierLimits,
     /// Replaces the bucket, whatever its URL is.
     pub bucket: Option<Arc<dyn Bucket>>,
@@ -116,6 +118,7 @@ impl Default for Setup {
             admin_password: None,
             metadata_observer: None,
             shard_observer: None,
+            job_faults: None,
             tier: TierLimits::default(),
             bucket: None,
             sources: None,
@@ -454,12 +457,30 @@ impl Joined {
             bound.secrets.security.clone(),
             processors,
         );
+        let security = Arc::new(security);
+        let lease = Arc::new(Lease::new(forwarder.is_none()));
+        let jobs = Jobs::new(Services {
+            config: Arc::clone(config),
+            metadata: metadata.clone(),
+            controller: controller.clone(),
+            lease: Arc::clone(&lease),
+            partitions: partitions.clone(),
+            disk: bound.data_dir.disk(),
+            vitals: Arc::clone(&bound.monitor.vitals),
+            groups: groups.clone(),
+            budgets: budgets.clone(),
+            security: Arc::clone(&security),
+            remote: Arc::clone(&remote),
+            sources: Sources::new(config, bound.setup.sources.clone()),
+            is_cleanup_paused,
+            faults: bound.setup.job_faults.clone(),
+        });
         let turns = || Turns::new(processors / 2);
         let (connections, mut closed) = Connections::new();
         let broker = Arc::new(Broker {
             shares: ShareLeader::new(shares, &budgets),
             remote,
-            mirrors: Mirrors::new(Sources::new(config, bound.setup.sources.clone())),
+            jobs,
             connections,
             fetch_sessions: SessionCache::new(sessions_max, budgets.fetch_sessions.clone()),
             metadata_responses: ResponseCache::default(),
@@ -485,15 +506,14 @@ impl Joined {
                 .as_ref()
                 .map(|membership| Arc::clone(&membership.throttle))
                 .unwrap_or_default(),
-            planning: tokio::sync::Mutex::default(),
-            lease: Lease::default(),
+            lease,
             health_samples: Mutex::default(),
             lag,
             history: Mutex::new(History::new(config.memory.history_bytes_max().as_usize())),
             workers: spawn::executor(),
             descriptors,
             is_suspended: watch::Sender::new(false),
-            security: Arc::new(security),
+            security,
             admission: Admission::new(descriptors.logins_max, descriptors.connections_max, turns()),
             costly_requests: turns(),
             patterns: FairSemaphore::with_owner_limit(1, 1),

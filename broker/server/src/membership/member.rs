@@ -27,7 +27,6 @@ use super::host::{Host, PeersTransport};
 use super::registration::registration_request;
 use super::sampling::take_samples;
 use super::service::{InternalService, StartedParts};
-use crate::balancing::balance;
 use crate::broker::Broker;
 use crate::ports::InternalPort;
 use crate::start_error::StartError;
@@ -156,7 +155,6 @@ impl Membership {
         spawn::critical("heartbeat", heartbeats);
         let sampling = take_samples(Arc::clone(broker), self.peers.clone(), self.stop.subscribe());
         spawn::critical("health samples", sampling);
-        spawn::critical("balancer", balance(Arc::clone(broker), self.stop.subscribe()));
     }
 
     /// Returns once this broker is unfenced and has received a lease. From then on partitions are

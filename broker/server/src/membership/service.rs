@@ -616,7 +616,7 @@ impl InternalService {
     ) -> Result<Handled, String> {
         self.on_edit(peer, incoming, |request: &CommitRemoteLogsRequest| {
             if let Some(broker) = &*self.parts.broker.borrow() {
-                broker.remote.cuts.on_completed(&request.completed);
+                broker.jobs.tiering.on_uploads_completed(&request.completed);
             }
         })
     }
@@ -626,7 +626,11 @@ impl InternalService {
         let request: CopyOffsetsRequest = incoming.decode()?;
         let broker = self.parts.broker.clone();
         Ok(later(async move {
-            let response = crate::mirroring::store_copies(&*started(broker).await?, &request).await;
+            let response = varve_jobs::mirroring::store_copies(
+                &started(broker).await?.jobs.mirroring,
+                &request,
+            )
+            .await;
             respond::<CopyOffsetsRequest>(header, &response)
         }))
     }
@@ -636,7 +640,8 @@ impl InternalService {
         let request: ListMirrorEndsRequest = incoming.decode()?;
         let broker = self.parts.broker.clone();
         Ok(later(async move {
-            let response = crate::mirroring::list_ends(&*started(broker).await?, &request);
+            let response =
+                varve_jobs::mirroring::list_ends(&started(broker).await?.jobs.mirroring, &request);
             respond::<ListMirrorEndsRequest>(header, &response)
         }))
     }
@@ -647,7 +652,7 @@ impl InternalService {
         let broker = self.parts.broker.clone();
         Ok(later(async move {
             let broker = started(broker).await?;
-            let response = crate::undo::on_restore_offsets(&broker, request).await;
+            let response = crate::handlers::on_restore_offsets(&broker, request).await;
             respond::<RestoreOffsetsRequest>(header, &response)
         }))
     }

@@ -123,7 +123,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     ("local.retention.ms", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
     ("remote.log.copy.disable", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
     ("remote.log.delete.on.disable", NEEDS_BUCKET, "broker/metadata/src/topic_config/alter.rs"),
-    ("remote.skip.damaged.enable", NEEDS_BUCKET, "broker/server/src/tiering/downloads.rs"),
+    ("remote.skip.damaged.enable", NEEDS_BUCKET, "broker/jobs/src/tiering/downloads.rs"),
     ("remote.storage.enable", NEEDS_BUCKET, "broker/metadata/src/topic_config/log_config.rs"),
     (
         "unclean.leader.election.enable",

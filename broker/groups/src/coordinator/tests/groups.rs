@@ -517,7 +517,7 @@ fn acknowledged_requests_survive_power_cuts() {
     };
     let mut total = Coverage::default();
     for seed in from..from + count {
-        eprintln!("GROUPS_SEED={seed} cargo test -p varve-broker --lib groups::tests::disk");
+        eprintln!("GROUPS_SEED={seed} cargo test -p varve-groups coordinator::tests::groups");
         let run = check(seed, false);
         total.commits += run.commits;
         total.deletions += run.deletions;

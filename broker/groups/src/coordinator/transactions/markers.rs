@@ -127,7 +127,7 @@ impl MarkerSender {
 }
 
 /// Whether a partition needs no further marker.
-pub fn is_written(code: ErrorCode) -> bool {
+pub(crate) fn is_written(code: ErrorCode) -> bool {
     match code {
         ErrorCode::None => true,
         // The partition already has the marker: since then, the producer has written with a later
@@ -137,7 +137,7 @@ pub fn is_written(code: ErrorCode) -> bool {
     }
 }
 
-pub fn request(work: &MarkerWork, partitions: &[PartitionName]) -> WriteTxnMarkersRequest {
+pub(crate) fn request(work: &MarkerWork, partitions: &[PartitionName]) -> WriteTxnMarkersRequest {
     let topic = |(name, partition_indexes): (&str, Vec<i32>)| WritableTxnMarkerTopic {
         name: name.to_owned(),
         partition_indexes,
@@ -164,7 +164,7 @@ pub(crate) struct Destinations {
 }
 
 impl Destinations {
-    pub fn find(image: &MetadataImage, partitions: Vec<PartitionName>) -> Self {
+    pub(crate) fn find(image: &MetadataImage, partitions: Vec<PartitionName>) -> Self {
         let mut found = Self::default();
         for name in partitions {
             let topic = find_topic(image, &name.0);

@@ -11,6 +11,7 @@ use varve_controller::balancer::{
     why_not_balancing, why_waiting,
 };
 use varve_controller::{ChangeError, Loads, ReleasePartitions, StartMoves};
+use varve_jobs::balancing::with_situation;
 use varve_metadata::BrokerIntent;
 use varve_metadata::record::BrokerIntentRecord;
 use varve_protocol::error_code::ErrorCode;
@@ -18,7 +19,6 @@ use varve_protocol::messages::alter_placement::{self as action, PlannedMove};
 use varve_protocol::messages::{AlterPlacementRequest, AlterPlacementResponse};
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
 
-use crate::balancing::with_situation;
 use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
@@ -69,7 +69,7 @@ async fn respond(
     if broker.forwarder.is_some() && request.action != action::DESCRIBE {
         wait_for_sizes(metadata).await;
     }
-    let _planning = broker.planning.lock().await;
+    let _planning = broker.jobs.planning.lock().await;
     let plan = match request.action {
         action::DESCRIBE => return Ok(with_situation(metadata, describe).await),
         action::DRAIN => set_intent(metadata, &request, BrokerIntent::Drain).await?,

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use varve_controller::overview::ClusterOverview;
 use varve_controller::{ChangeError, SetStopPermit};
+use varve_jobs::balancing::with_situation;
 use varve_metadata::StopPermit;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{AlterStopPermitRequest, AlterStopPermitResponse};
 use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::clock;
 
-use crate::balancing::with_situation;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 
@@ -46,7 +46,7 @@ async fn decide(
     request: AlterStopPermitRequest,
 ) -> Result<Option<Vec<String>>, ChangeError> {
     let metadata = &context.metadata(broker);
-    let _planning = broker.planning.lock().await;
+    let _planning = broker.jobs.planning.lock().await;
     if !metadata.is_controller() {
         return Err(ChangeError::NotController);
     }

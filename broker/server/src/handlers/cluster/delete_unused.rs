@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::handlers::record_offsets;
 use futures_util::future::join_all;
 use varve_budget::Owner;
 use varve_protocol::acl::{Operation, Resource, ResourceType};
@@ -15,7 +16,6 @@ use varve_protocol::messages::describe_events::AdminEvent;
 use crate::broker::Broker;
 use crate::handlers::admin_events::{self, add_events};
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::undo::record_offsets;
 
 /// Deletions that wait for their appends at the same time.
 const DELETIONS_MAX: usize = 64;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_jobs::tiering::check_bucket;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::messages::describe_tiering::LocalReplica;
 use varve_protocol::messages::{DescribeTieringRequest, DescribeTieringResponse};
@@ -10,7 +11,6 @@ use varve_replication::BucketRequest;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::tiering::check_bucket;
 
 impl Handler for DescribeTieringRequest {
     /// Each broker has its own credentials.
@@ -20,7 +20,7 @@ impl Handler for DescribeTieringRequest {
         let url = broker.remote.url();
         let image = broker.metadata.image();
         let test_failure = match url.as_ref().filter(|_| self.tests_bucket) {
-            Some(url) => context.remotely(check_bucket(broker, url)).await.err(),
+            Some(url) => context.remotely(check_bucket(&broker.jobs.tiering, url)).await.err(),
             None => None,
         };
         let name = self
@@ -50,7 +50,7 @@ impl Handler for DescribeTieringRequest {
             .flat_map(|topic| &topic.partitions)
             .map(|partition| partition.remote)
             .collect();
-        let failures = context.gate.visible(broker.remote.failures());
+        let failures = context.gate.visible(broker.jobs.tiering.failures());
         DescribeTieringResponse {
             url,
             test_failure,

@@ -1,10 +1,14 @@
 //! ManageBackups (varve's own API): lists, writes, verifies, repairs and restores backups.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use varve_controller::{ChangeError, RequestUploads, check_restore, select_topic};
+use varve_jobs::remote::Tier;
+use varve_jobs::tiering::{
+    BackupError, RestoreOptions, TopicOrder, accept_empty_bucket, back_up_now, check_topic,
+    check_usable, find_topic, list_backups, reclaim_bucket, restore, restore_topic, verify,
+};
 use varve_metadata::topic_config::{
     REMOTE_BACKUP_INTERVAL, REMOTE_COPY_DISABLE, REMOTE_UPLOAD_INTERVAL, REMOTE_URL, broker_config,
 };
@@ -23,11 +27,6 @@ use varve_tier::RemotePartition;
 use crate::broker::Broker;
 use crate::handlers::admin_events::add_events;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::remote::Tier;
-use crate::tiering::{
-    BackupError, RestoreOptions, TopicOrder, accept_empty_bucket, back_up_now, check_topic,
-    check_usable, find_topic, list_backups, reclaim_bucket, restore, restore_topic, verify,
-};
 
 /// Below the timeouts of clients, and of forwarded requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -72,7 +71,7 @@ async fn perform(
     let url =
         definition.normalise(&url).map_err(|error| BackupError::Refused(error.to_string()))?;
     if writes {
-        check_usable(broker).await?;
+        check_usable(&broker.jobs.tiering).await?;
     }
     let image = broker.metadata.committed();
 
@@ -90,11 +89,11 @@ async fn perform(
     };
     let backup = match request.action {
         action::CUT => {
-            broker.remote.cuts.want(request.number.min(image.bucket().begun_cut.max(1) + 1));
+            broker.jobs.tiering.want_cut(request.number.min(image.bucket().begun_cut.max(1) + 1));
             describe_image(broker, &image)
         }
         action::RECLAIM => {
-            reclaim_bucket(broker, request.number).await?;
+            reclaim_bucket(&broker.jobs.tiering, request.number).await?;
             let change = format!("blocking backups up to {} retired", request.number);
             add_events(broker, context, &[AdminEvent::new(Subject::Cluster, change)]).await;
             describe_image(broker, &image)
@@ -112,20 +111,20 @@ async fn perform(
             backup
         }
         action::RESTORE_TOPIC if request.number > 0 => {
-            check_usable(broker).await?;
-            restore_topic(broker, &acting, open()?, order()).await?;
+            check_usable(&broker.jobs.tiering).await?;
+            restore_topic(&broker.jobs.tiering, &acting, open()?, order()).await?;
             describe_image(broker, &broker.metadata.committed())
         }
         action::PREVIEW => describe_image(broker, &image),
         action::UPLOAD => {
             if image.bucket().owned_url != url {
-                back_up_now(broker).await?;
+                back_up_now(&broker.jobs.tiering).await?;
             }
-            broker.remote.wants_audit.store(true, Ordering::SeqCst);
+            broker.jobs.tiering.want_audit();
             describe_image(broker, &broker.metadata.submit(RequestUploads).await?)
         }
         action::WRITE => {
-            back_up_now(broker).await?;
+            back_up_now(&broker.jobs.tiering).await?;
             let (backup, _) = describe(broker, caller, &*open()?, 0).await?;
             let change = format!("backup {} written", backup.number);
             add_events(broker, context, &[AdminEvent::new(Subject::Cluster, change)]).await;
@@ -133,7 +132,7 @@ async fn perform(
         }
         action::ACCEPT_EMPTY => {
             let newest_before = image.bucket().newest_backup;
-            accept_empty_bucket(broker).await?;
+            accept_empty_bucket(&broker.jobs.tiering).await?;
             // With a bucket that has its backups, the action changes nothing.
             if broker.metadata.committed().bucket().newest_backup != newest_before {
                 let event = AdminEvent::new(Subject::Cluster, "loss of all backups accepted");
@@ -153,7 +152,7 @@ async fn perform(
         action::RESTORE if request.number > 0 => {
             let order =
                 RestoreOptions { number: request.number, ignores_damage: request.ignores_damage };
-            restore(broker, &acting, open()?, order).await?;
+            restore(&broker.jobs.tiering, &acting, open()?, order).await?;
             describe_image(broker, &broker.metadata.committed())
         }
         action::LIST | action::VERIFY | action::PUT_BACK => {
@@ -172,8 +171,7 @@ async fn perform(
             )));
         }
     };
-    let is_audited = !broker.remote.wants_audit.load(Ordering::SeqCst)
-        && broker.remote.is_audited.load(Ordering::SeqCst);
+    let is_audited = broker.jobs.tiering.is_audited();
     Ok(ManageBackupsResponse {
         backup: BackupDescription { url, ..backup },
         is_audited,
@@ -199,7 +197,7 @@ async fn inspect(
     };
     let at = RemotePartition { name, leader_epoch: LeaderEpoch(-1), log: request.log };
     match request.action {
-        action::VERIFY => verify(&broker, &tier, at).await,
+        action::VERIFY => verify(&broker.jobs.tiering, &tier, at).await,
         action::PUT_BACK => {
             let own = broker.remote.url().ok_or(BackupError::NoBucket)?;
             let own = broker.remote.open_again(&own).map_err(BackupError::Refused)?;
@@ -207,7 +205,7 @@ async fn inspect(
             Ok(ManageBackupsResponse { next_offset, ..Default::default() })
         }
         _ => {
-            let listed = list_backups(&broker, &tier).await?;
+            let listed = list_backups(&broker.jobs.tiering, &tier).await?;
             let cluster_id = broker.metadata.committed().cluster_id().to_owned();
             let backup =
                 BackupDescription { url: tier.url.clone(), cluster_id, ..Default::default() };
@@ -318,7 +316,7 @@ fn describe_image(broker: &Broker, image: &MetadataImage) -> BackupDescription {
     let own = broker.metadata.committed();
     let topic = |topic: &Arc<TopicImage>| describe_topic(broker, image, topic);
     let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
-    let pending = broker.remote.cuts.pending();
+    let pending = broker.jobs.tiering.awaited_uploads();
     let named = |name: &TopicIdPartition| {
         let topic = own.stored_topic(name.topic_id)?.name.to_string();
         Some(PendingPartition { topic, partition: name.partition.0 })

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use varve_controller::copies_acls;
+use varve_jobs::mirroring::{Plan, finding, plan_rules, plan_starts, sync_now};
 use varve_metadata::{check_topic_name, is_internal_topic};
 use varve_mirror::{Failure, compile_pattern};
 use varve_protocol::acl::{Acl, Operation, Resource, ResourceType};
@@ -26,7 +27,6 @@ use varve_security::{AclMode, Denial};
 use crate::broker::Broker;
 use crate::handlers::admin_events::add_events;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::mirroring::{Plan, describe, finding, plan_rules, plan_starts, sync_now};
 
 /// Together, these end before a client's default timeout.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -61,13 +61,14 @@ impl Handler for DescribeMirrorsRequest {
         let shown = image
             .topics()
             .filter(|topic| topic.source.is_some() && shows(Resource::topic(&topic.name)));
-        let mut mirrors: Vec<_> = shown.filter_map(|topic| describe(broker, topic)).collect();
+        let mut mirrors: Vec<_> =
+            shown.filter_map(|topic| broker.jobs.mirroring.describe(topic)).collect();
         mirrors.sort_by(|one, other| one.name.cmp(&other.name));
         // The failures of a source name its topics and groups.
         let sees_all = context.gate.shows(Operation::Alter, Resource::CLUSTER);
         let describe_source = |name: &str| {
             let rules = image.mirror_rules().filter(|rule| rule.source == name);
-            let mut sync = broker.mirrors.sync_progress(name);
+            let mut sync = broker.jobs.mirroring.sync_progress(name);
             if let Some(sync) = &mut sync {
                 sync.conflicts.retain(|group| shows(Resource::group(group)));
                 sync.failures.retain(|_| sees_all);
@@ -209,16 +210,17 @@ async fn plan(broker: &Broker, request: &ManageMirrorsRequest) -> Result<Plan, F
         MirrorAction::Sync => {
             let awaited = Mutex::new(None);
             let on_wait = |cause| *awaited.lock() = Some(cause);
-            let findings = timeout(SOURCE_TIMEOUT, sync_now(broker, request, &on_wait))
-                .await
-                .unwrap_or_else(|_| {
-                    let cause = awaited.lock().take().unwrap_or_else(late);
-                    vec![finding(
-                        "",
-                        true,
-                        &format_args!("failed to copy the offsets of groups: {cause}"),
-                    )]
-                });
+            let findings =
+                timeout(SOURCE_TIMEOUT, sync_now(&broker.jobs.mirroring, request, &on_wait))
+                    .await
+                    .unwrap_or_else(|_| {
+                        let cause = awaited.lock().take().unwrap_or_else(late);
+                        vec![finding(
+                            "",
+                            true,
+                            &format_args!("failed to copy the offsets of groups: {cause}"),
+                        )]
+                    });
             Plan { findings, ..Plan::default() }
         }
         MirrorAction::Start
@@ -226,10 +228,17 @@ async fn plan(broker: &Broker, request: &ManageMirrorsRequest) -> Result<Plan, F
         | MirrorAction::Resync
         | MirrorAction::AddRules => {
             let planning = async {
-                let source =
-                    broker.mirrors.sources.read(&request.source).await?.settings.connect().await?;
+                let source = broker
+                    .jobs
+                    .mirroring
+                    .sources
+                    .read(&request.source)
+                    .await?
+                    .settings
+                    .connect()
+                    .await?;
                 match request.action.inspects() {
-                    true => plan_starts(broker, &source, request).await,
+                    true => plan_starts(&broker.jobs.mirroring, &source, request).await,
                     false => plan_rules(&source, request).await,
                 }
             };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_controller::{ChangeError, Purge, PurgeError, Purged};
+use varve_jobs::tiering::may_have_former_topics;
 use varve_metadata::MetadataImage;
 use varve_protocol::acl::Operation::{Alter, Delete};
 use varve_protocol::acl::Resource;
@@ -13,7 +14,6 @@ use varve_security::{Denial, Gate};
 use super::undo_operation::{check_operation_rights, find_operation};
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::tiering::may_have_former_topics;
 
 impl Handler for PurgeRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;
@@ -51,7 +51,7 @@ async fn purge(
         // The purge has begun, so its topic is known, although nothing may be left of it.
         PurgeScope::Topic { .. } if validate_only && applied_index > 0 => true,
         PurgeScope::Topic { name } => {
-            may_have_former_topics(broker, &context.gate.caller.owner(), name).await
+            may_have_former_topics(&broker.jobs.tiering, &context.gate.caller.owner(), name).await
         }
         _ => false,
     };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::handlers::restore_offsets;
 use varve_controller::{ChangeError, UndoError, UndoOperation};
 use varve_metadata::events::Event;
 use varve_metadata::{MetadataImage, TopicImage};
@@ -21,7 +22,6 @@ use super::describe_events::is_shown;
 use crate::broker::Broker;
 use crate::handlers::permissions::on_value;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::undo::restore_offsets;
 
 impl Handler for UndoOperationRequest {
     const HANDLED_BY: HandledBy = HandledBy::Controller;

@@ -7,6 +7,7 @@ use varve_budget::Owner;
 use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::plan::plan_config_change;
 use varve_controller::{AlterConfigs, ConfigChange, ConfigEdits, ConfigError, ConfigResource};
+use varve_jobs::tiering::check_bucket;
 use varve_metadata::record::{ConfigRecord, MetadataRecord};
 use varve_metadata::topic_config::REMOTE_URL;
 use varve_protocol::error_code::ErrorCode;
@@ -14,7 +15,6 @@ use varve_protocol::error_code::ErrorCode;
 use super::config_resource::{ResourceError, parse_resource};
 use crate::broker::Broker;
 use crate::handlers::message::message;
-use crate::tiering::check_bucket;
 
 /// The changes of one resource in a request.
 pub(crate) struct ResourceChange {
@@ -106,7 +106,7 @@ async fn test_bucket(broker: &Broker, change: &ConfigChange) -> Result<(), Resou
                     format!("Cannot use {url}: {error}"),
                 )
             };
-            check_bucket(broker, &url).await.map_err(explain)?;
+            check_bucket(&broker.jobs.tiering, &url).await.map_err(explain)?;
         }
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::handlers::record_offsets;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
@@ -11,7 +12,6 @@ use varve_protocol::messages::describe_events::AdminEvent;
 use crate::broker::Broker;
 use crate::handlers::admin_events::{self, add_events};
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::undo::record_offsets;
 
 impl Handler for DeleteGroupsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;

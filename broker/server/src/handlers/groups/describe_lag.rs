@@ -22,7 +22,7 @@ impl Handler for DescribeLagRequest {
             return DescribeLagResponse { groups, ..Default::default() };
         };
         let caller = context.gate.caller.owner();
-        match context.remotely(broker.with_lease(broker.lag.measure(&name, caller))).await {
+        match context.remotely(broker.lease.guard(broker.lag.measure(&name, caller))).await {
             Ok(mut group) => {
                 if let Some((_, since_ms)) = broker.lag.latest().group(&name) {
                     group.history = broker.history.lock().lag(&name, since_ms);

@@ -14,6 +14,7 @@ mod member_heartbeat;
 pub(crate) mod offset_commit;
 pub(crate) mod offset_delete;
 pub(crate) mod offset_fetch;
+pub(super) mod offset_history;
 mod share_fetch;
 mod share_offsets;
 pub(crate) mod sync_group;

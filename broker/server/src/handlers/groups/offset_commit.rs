@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::handlers::record_offsets;
 use varve_coordinator::groups::mirror_epoch;
 use varve_coordinator::groups::{Commit, CommitOffset};
 use varve_metadata::{MetadataImage, TopicImage};
@@ -14,7 +15,6 @@ use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicId};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::undo::record_offsets;
 
 /// The first version with a separate error code for groups that do not exist.
 const NOT_FOUND_VERSION_MIN: i16 = 9;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::handlers::record_offsets;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse,
@@ -10,13 +11,12 @@ use varve_protocol::messages::offset_delete::{
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::undo::record_offsets;
 
 impl Handler for OffsetDeleteRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let deleted = broker.with_lease(delete(broker, context, &self.group_id, self.topics));
+        let deleted = broker.lease.guard(delete(broker, context, &self.group_id, self.topics));
         match context.remotely(deleted).await {
             Ok(topics) => OffsetDeleteResponse { topics, ..Default::default() },
             Err(error) => OffsetDeleteResponse { error_code: error.code(), ..Default::default() },

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::handlers::record_offsets;
 use varve_budget::Owner;
 use varve_protocol::acl::{Operation, Resource};
 use varve_protocol::error_code::ErrorCode;
@@ -24,7 +25,6 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
 use crate::broker::Broker;
 use crate::handlers::repeats::retain_first;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::undo::record_offsets;
 
 impl Handler for DescribeShareGroupOffsetsRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
@@ -59,7 +59,7 @@ async fn measure(broker: &Broker, group_id: &str, caller: Owner) -> Result<Group
     let is_shared =
         broker.groups.read_durable(group_id, |core| core.share_group(group_id).map(drop));
     is_shared.await.map_err(|error| super::or_not_found(broker, error))?;
-    broker.with_lease(broker.lag.measure(group_id, caller)).await
+    broker.lease.guard(broker.lag.measure(group_id, caller)).await
 }
 
 fn describe(

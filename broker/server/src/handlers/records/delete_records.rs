@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use varve_jobs::tiering::commit_start;
+use varve_jobs::undo::partition_trim;
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::UNDO_RETENTION;
 use varve_partition::leadership::leader_partition;
@@ -37,8 +39,6 @@ use varve_storage::ReadError;
 use crate::broker::Broker;
 use crate::handlers::admin_events::audit_event;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::tiering::commit_start;
-use crate::undo::partition_trim;
 
 /// Stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
@@ -109,7 +109,7 @@ async fn finish(
     timeout: Duration,
 ) -> Result<Offset, ErrorCode> {
     let commit = async |before| {
-        let committing = commit_start(broker, &handle, before);
+        let committing = commit_start(&broker.metadata, &broker.controller, &handle, before);
         tokio::time::timeout(timeout.max(COMMIT_TIMEOUT_MIN), committing)
             .await
             .unwrap_or(Err(ErrorCode::RequestTimedOut))

@@ -270,7 +270,7 @@ mod tests {
     /// took the topic for deleted, and dropped the marker.
     #[test]
     fn a_coordinator_confirms_only_partitions_in_its_metadata() {
-        let image = varve_cluster::metadata_log::tests::image_with(1, &[("a", 2)]);
+        let image = varve_cluster::metadata_log::testing::image_with(1, &[("a", 2)]);
         let check = |topic: &str, index, id| {
             has_partitions(&image, &[(topic.to_owned(), index)], &[TopicId(id)])
         };

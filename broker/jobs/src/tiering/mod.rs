@@ -1,0 +1,45 @@
+//! The jobs and the requests that use the bucket. docs/internals/tiering.md explains the design.
+//! `varve_tier::policy` and `varve_tier::schedule` decide, and these modules perform.
+//!
+//! | place | modules |
+//! |---|---|
+//! | each broker | `opening` starts the other jobs; `uploads` and `uploader`; `requests` and `downloads`; `set_aside`; `manifests` |
+//! | leaders and the controller | `erasure` |
+//! | the controller | `backups`, `cuts`, `audits`, `garbage`, `probe` |
+//! | requests | `administration`, `restore`, `topic_restore`, `report` |
+
+mod administration;
+pub(crate) mod audits;
+pub(crate) mod backups;
+mod commits;
+pub(crate) mod cuts;
+mod downloads;
+pub(crate) mod erasure;
+mod error;
+pub(crate) mod garbage;
+mod local_copies;
+pub(crate) mod manifests;
+pub(crate) mod opening;
+pub(crate) mod probe;
+mod report;
+pub(crate) mod requests;
+mod restore;
+mod scope;
+pub(crate) mod set_aside;
+mod topic_restore;
+mod turns;
+mod uploader;
+pub(crate) mod uploads;
+
+pub use self::administration::{
+    accept_empty_bucket, check_bucket, check_usable, list_backups, reclaim_bucket,
+};
+pub use self::audits::verify;
+pub use self::backups::back_up_now;
+pub use self::commits::commit_start;
+pub use self::erasure::may_have_former_topics;
+pub use self::error::BackupError;
+pub use self::restore::{RestoreOptions, restore};
+pub use self::scope::Tiering;
+pub use self::topic_restore::{TopicOrder, check_topic, find_topic, restore_topic};
+pub(crate) use self::turns::UploadTurns;
