@@ -66,8 +66,7 @@ impl World {
             return if self.awaits_stalled_removal() { Ok(false) } else { Err(violation) };
         }
         if self.full_disks.kept.sent_count == RECORDS {
-            // A disk that removes files too slowly really needs the room.
-            if remedy == Remedy::DeleteRecords && self.profile.maintain_us < SLOW_MAINTENANCE_US {
+            if remedy == Remedy::DeleteRecords && !self.may_fill_without_undo() {
                 self.check_mistaken_topic()?;
             }
             self.coverage.hit(Branch::KeptRecordsGaveWay);
@@ -139,8 +138,14 @@ impl World {
         Ok(())
     }
 
-    /// Whether a broker has given the records up, but its disk would also fill without any undo: it
-    /// removes files more slowly than this stage writes them, or replicas of other topics have moved.
+    /// Whether a disk really needs its room: it removes files more slowly than this stage writes
+    /// them, or replicas of other topics have moved.
+    fn may_fill_without_undo(&self) -> bool {
+        let has_moves = self.invariants.newest.move_count != self.full_disks.kept.move_count;
+        self.profile.maintain_us >= SLOW_MAINTENANCE_US || has_moves
+    }
+
+    /// Whether a broker has given the records up, but its disk would also fill without any undo.
     fn has_other_cause(&self, machine: &Machine) -> bool {
         let topics = self.invariants.newest.image.stored_topics();
         let own = topics.filter(|topic| {
@@ -153,9 +158,7 @@ impl World {
             .flat_map(|topic| topic.topic_id_partitions())
             .filter_map(|tp| machine.broker.as_ref()?.replica(&tp));
         let kept_bytes: u64 = views.map(|view| view.size_bytes).sum();
-        let has_moves = self.invariants.newest.move_count != self.full_disks.kept.move_count;
-        (self.profile.maintain_us >= SLOW_MAINTENANCE_US || has_moves)
-            && kept_bytes < ROOM_BYTES / 4
+        self.may_fill_without_undo() && kept_bytes < ROOM_BYTES / 4
     }
 
     /// Whether the cluster has given the records up, while a slow job of maintenance can take 14 s to
