@@ -75,6 +75,10 @@ branches! {
     OperationUndone => "undo: operation undone",
     MistakesUndone => "undo: topics compared with their model",
     KeptRecordsGaveWay => "undo: kept records gave way to producers",
+    PurgeCompleted => "undo: purged records searched for",
+    MirrorsChecked => "mirrors: compared with their model",
+    /// One cluster has had a mirror and its backup, an undo and a complete purge.
+    MirrorWithUndo => "mirror, undo, purge and backup together",
     ReplacedProcessExited => "replaced process continued and exited",
     RestartAfterFailedSync => "restart after a failed sync, without a power cycle",
     MostVotersLost => "recovery: most voters lost",
@@ -303,11 +307,12 @@ branches! {
 
 impl Branch {
     /// These occur in only a few of 1,000 seeds. Each has a stored seed in the simulator.
-    pub const RARE: [Self; 4] = [
+    pub const RARE: [Self; 5] = [
         Self::LastCopySetAside,
         Self::UnrecognisedCopy,
         Self::LossBeyondPromise,
         Self::RetainedWithoutTime,
+        Self::MirrorWithUndo,
     ];
     /// This many seeds must reach the rare branches too.
     pub const RARE_SEEDS: u64 = 8_000;

@@ -11,7 +11,6 @@
 //! | modules | content |
 //! |---|---|
 //! | `seeds`, `stored_seeds` | many runs; the seeds that show deliberate bugs and rare branches |
-//! | `mirrors` | one run with two clusters |
 //! | `world` | one run: its faults, its workloads and the order of its events |
 //! | `machine`, `sabotage` | the settings of a broker; deliberate bugs |
 //! | `profile` | the kind of run |
@@ -25,18 +24,8 @@ pub mod spawn;
 pub mod stored_seeds;
 
 mod machine;
-mod mirrors;
 mod world;
 
 pub use profile::Length;
 pub use profile::Scenario;
-pub use world::{Outcome, RunOptions};
-
-/// Runs one seed.
-#[must_use]
-pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
-    match options.only {
-        Some(Scenario::Mirrors) => mirrors::simulate(seed, options),
-        _ => world::simulate(seed, options),
-    }
-}
+pub use world::{Outcome, RunOptions, simulate};

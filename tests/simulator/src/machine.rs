@@ -22,7 +22,7 @@ pub(super) fn new_machine(
     let mut machine = Machine::new(cluster, index, SimDisk::new(seed));
     let Machine { id, config, setup, .. } = &mut machine;
     config.node.id = id.0;
-    if profile.upgrades && !profile.restores {
+    if profile.upgrades && !profile.is_secondary {
         setup.release.newest_version = OLD_RELEASE;
     }
     config.rack =

@@ -244,7 +244,7 @@ fn check_target(
     stored: &Mutex<StoredSeeds>,
 ) -> Result<Finding, String> {
     let describe = |FailedSeed { seed, invariant }| {
-        let replay = replay_command(seed, Length::Short, Some(target.scenario()));
+        let replay = replay_command(seed, Length::Short, target.scenario());
         format!("seed {seed} violates \"{invariant}\" without a deliberate bug\nreplay: {replay}")
     };
     let seed = stored.lock().get(target).filter(|_| mode != SabotageMode::Search);

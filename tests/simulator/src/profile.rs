@@ -2,7 +2,11 @@
 //! and what the clients do. The seed also decides this, so that runs differ in more than the order
 //! of events.
 
+mod mirrors;
+
 use varve_test::simulation::Random;
+
+pub use self::mirrors::{Ending, MirrorPlan, SiteId, TopicDamage};
 
 /// Seeds that differ by a multiple of this have the same profile, but other events.
 pub(crate) const PROFILE_PERIOD: u64 = 3_000_000_000;
@@ -30,7 +34,7 @@ pub enum Scenario {
     Replacement,
     /// Mistakes of an operator, and their undo.
     Undo,
-    /// Two clusters with mirror topics. It has its own faults and clients, and no other run has it.
+    /// Mirror topics, and a second cluster.
     Mirrors,
 }
 
@@ -159,8 +163,13 @@ pub struct Profile {
     pub changes_session_timeout: bool,
     /// Whether clients other than those of the features send few requests.
     pub is_focused: bool,
-    /// Whether the cluster starts empty to restore a backup. It then has no clients of its own.
-    pub restores: bool,
+    /// Whether the cluster is one site of mirrors.
+    pub has_mirrors: bool,
+    /// What happens to the mirrors, if there are any.
+    pub mirrors: MirrorPlan,
+    /// Whether the cluster restores a backup of the run's own cluster, or is the other site of its
+    /// mirrors. It then has no clients of its own.
+    pub is_secondary: bool,
     /// Whether most of the client crate's consumers use the protocol of KIP-848.
     pub mixes_protocols: bool,
     /// The timestamps of the records.
@@ -290,7 +299,7 @@ impl Profile {
     pub(crate) fn for_restore(seed: u64) -> Self {
         let random = &mut Random::new(!seed);
         let mut profile = Self::of(seed, Length::Short, Some(Scenario::Tiering));
-        profile.restores = true;
+        profile.is_secondary = true;
         profile.calm_us = 500_000;
         profile.faults_us = random.between(4_000_000, 10_000_000);
         profile.brokers = random.between(1, 4) as i32;
@@ -304,6 +313,25 @@ impl Profile {
         profile
     }
 
+    /// The profile of the small cluster that is the other site of mirrors. Its disks are not damaged.
+    pub(crate) fn for_other_site(seed: u64, brokers: i32) -> Self {
+        let mut profile = Self::of(seed, Length::Short, Some(Scenario::Mirrors));
+        profile.is_secondary = true;
+        profile.calm_us = 1_000_000;
+        profile.faults_us = Random::new(!seed).between(4_000_000, 30_000_000);
+        profile.brokers = brokers;
+        profile.voters = brokers;
+        profile.repeats_damage = false;
+        for (fault, weight) in &mut profile.weights {
+            match fault {
+                Fault::DiskDamage => *weight = 0,
+                Fault::Kill => *weight += 1,
+                _ => {}
+            }
+        }
+        profile
+    }
+
     fn restrict(&mut self, scenario: Scenario) {
         self.has_groups = scenario == Scenario::Groups;
         self.has_tiering = scenario == Scenario::Tiering;
@@ -312,6 +340,7 @@ impl Profile {
         self.recreates_topic = scenario == Scenario::Recreation;
         self.replaces_processes = scenario == Scenario::Replacement;
         self.undoes = scenario == Scenario::Undo;
+        self.has_mirrors = scenario == Scenario::Mirrors;
         self.tiers_all = false;
         self.keeps_page_cache = false;
         if scenario == Scenario::Main {
@@ -326,7 +355,11 @@ impl Profile {
             maintain_us: self.maintain_us.min(12_000),
             produce_every_us: 250_000,
             read_every_us: 200_000,
-            brokers: if self.has_tiering { 4 } else { self.brokers.min(5) },
+            brokers: match scenario {
+                Scenario::Tiering => 4,
+                Scenario::Mirrors => 3,
+                _ => self.brokers.min(5),
+            },
             voters: 3,
             min_insync: 2,
             damaged_disks_max: 1,
@@ -349,7 +382,11 @@ impl Profile {
     /// Whether a feature has clients of its own.
     #[must_use]
     pub fn has_feature_clients(&self) -> bool {
-        self.has_groups || self.has_bucket() || self.has_logins || self.recreates_topic
+        self.has_groups
+            || self.has_bucket()
+            || self.has_logins
+            || self.recreates_topic
+            || self.has_mirrors
     }
 
     /// Whether the cluster has a bucket, with faults of its own.
@@ -384,6 +421,7 @@ impl Profile {
     }
 
     fn draw_short(random: &mut Random) -> Self {
+        let mirrors = MirrorPlan::draw(&mut random.clone().fork());
         let mut pick = |choices: &[u64]| choices[random.index(choices.len())];
         let mut profile = Self {
             faults_us: pick(&[6, 10, 15]) * 1_000_000,
@@ -444,7 +482,9 @@ impl Profile {
             disturbs_lookups: false,
             changes_session_timeout: false,
             is_focused: false,
-            restores: false,
+            is_secondary: false,
+            has_mirrors: false,
+            mirrors,
             mixes_protocols: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
@@ -494,6 +534,9 @@ impl Profile {
         // A restored cluster would delete the objects of its tiered topic.
         profile.undoes = copy.one_in(8) && !profile.has_tiering;
         profile.has_quotas = copy.one_in(5);
+        // No invariant of a step notices the loss of a compacted or trimmed mirror, so none could excuse it.
+        let may_lose_records = profile.has_damage() && profile.damaged_disks_max > 1;
+        profile.has_mirrors = copy.one_in(16) && !may_lose_records;
         profile
     }
 

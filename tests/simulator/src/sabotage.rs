@@ -3,7 +3,7 @@
 use varve_sabotage::Sabotage;
 use varve_storage::SimDisk;
 
-use super::profile::{Fault, Profile, Scenario, Timestamps};
+use super::profile::{Ending, Fault, Profile, Scenario, SiteId, Timestamps, TopicDamage};
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +57,9 @@ const fn in_tiering(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> B
 }
 
 const fn in_mirrors(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    code(name, sabotage, seeds_max).in_scenario(Scenario::Mirrors)
+    code(name, sabotage, seeds_max)
+        .in_scenario(Scenario::Mirrors)
+        .only_if(|run| run.mirrors.ending != Ending::HostileSource)
 }
 
 /// For bugs that only an undo reveals, in runs whose operations do not expire.
@@ -285,21 +287,34 @@ impl Bug {
             .only_if(|run| run.fills_disks_with_kept),
         code("trust the free space of a disk", Sabotage::TrustFreeSpace, 50)
             .only_if(|run| run.has_quotas),
-        in_mirrors("follow a diverged source", Sabotage::FollowDivergedSource, 300),
-        in_mirrors("trust the gaps of a source", Sabotage::TrustGaps, 300),
-        in_mirrors("promote without waiting", Sabotage::PromoteWithoutWaiting, 300),
+        in_mirrors("follow a diverged source", Sabotage::FollowDivergedSource, 300)
+            .only_if(|run| run.mirrors.damage == Some(TopicDamage::LostRecords)),
+        in_mirrors("trust the gaps of a source", Sabotage::TrustGaps, 300)
+            .only_if(|run| run.mirrors.deletes_key_in_pause && run.mirrors.fences()),
+        in_mirrors("promote without waiting", Sabotage::PromoteWithoutWaiting, 300)
+            .only_if(|run| run.mirrors.fences()),
         in_mirrors("write to a mirror", Sabotage::WriteToMirror, 300),
-        in_mirrors("keep the transactions of a source", Sabotage::KeepSourceTransactions, 300),
-        in_mirrors("ignore the cut for epochs", Sabotage::IgnoreCutForEpochs, 300),
-        in_mirrors("promote without offsets", Sabotage::PromoteWithoutOffsets, 300),
+        in_mirrors("keep the transactions of a source", Sabotage::KeepSourceTransactions, 300)
+            .only_if(|run| run.mirrors.ending == Ending::Failover),
+        in_mirrors("ignore the cut for epochs", Sabotage::IgnoreCutForEpochs, 300)
+            .only_if(|run| run.mirrors.ending == Ending::Failover),
+        in_mirrors("promote without offsets", Sabotage::PromoteWithoutOffsets, 300)
+            .only_if(|run| run.mirrors.fences()),
         in_mirrors("replace own offsets with copies", Sabotage::ReplaceOwnOffsets, 300),
-        in_mirrors("copy offsets early", Sabotage::CopyOffsetsEarly, 300),
-        in_mirrors("follow a recreated topic", Sabotage::FollowRecreatedTopic, 300),
-        in_mirrors("halt without a leader at the source", Sabotage::HaltWithoutLeader, 300),
-        in_mirrors("verify only offsets", Sabotage::VerifyOnlyOffsets, 300),
-        in_mirrors("trim before the offsets are copied", Sabotage::TrimBeforeOffsets, 300),
-        in_mirrors("trim more than the source", Sabotage::TrimAllRecords, 300),
-        in_mirrors("ignore records after the cut", Sabotage::IgnoreStrays, 300),
+        in_mirrors("copy offsets early", Sabotage::CopyOffsetsEarly, 300)
+            .only_if(|run| run.mirrors.fails_over_without_output()),
+        in_mirrors("follow a recreated topic", Sabotage::FollowRecreatedTopic, 300)
+            .only_if(|run| run.mirrors.damage == Some(TopicDamage::Recreated)),
+        in_mirrors("halt without a leader at the source", Sabotage::HaltWithoutLeader, 300)
+            .only_if(|run| run.mirrors.own_site == SiteId::East && run.has(Fault::PowerCutAll)),
+        in_mirrors("verify only offsets", Sabotage::VerifyOnlyOffsets, 300)
+            .only_if(|run| run.mirrors.damage.is_some()),
+        in_mirrors("trim before the offsets are copied", Sabotage::TrimBeforeOffsets, 300)
+            .only_if(|run| run.mirrors.fails_over_without_output()),
+        in_mirrors("trim more than the source", Sabotage::TrimAllRecords, 300)
+            .only_if(|run| run.mirrors.trims),
+        in_mirrors("ignore records after the cut", Sabotage::IgnoreStrays, 300)
+            .only_if(|run| run.mirrors.ending == Ending::Failover),
     ];
 
     const fn only_if(self, is_relevant: fn(&Profile) -> bool) -> Self {

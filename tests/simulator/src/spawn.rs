@@ -18,3 +18,8 @@ pub fn for_each<T>(threads: usize, items: impl Iterator<Item = T> + Send, body: 
 pub(crate) fn task(body: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
     tokio::spawn(body).abort_handle()
 }
+
+/// The same for a task that shares values with the world without locks. The run has a `LocalSet` for it.
+pub(crate) fn local_task(body: impl Future<Output = ()> + 'static) -> AbortHandle {
+    tokio::task::spawn_local(body).abort_handle()
+}

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use varve_test::coverage::Branch;
 
-use crate::profile::{Length, PROFILE_PERIOD, Profile, Scenario, Timestamps};
+use crate::profile::{Length, PROFILE_PERIOD, Profile, Scenario, SiteId, Timestamps};
 use crate::sabotage::Bug;
 use crate::{RunOptions, simulate};
 
@@ -101,12 +101,13 @@ impl Target {
         }
     }
 
-    /// The only feature of the runs for this target.
+    /// The only feature of the runs for this target. `None` if it needs several.
     #[must_use]
-    pub fn scenario(self) -> Scenario {
+    pub fn scenario(self) -> Option<Scenario> {
         match self {
-            Self::Bug(bug) => bug.scenario,
-            Self::Branch(_) => Scenario::Main,
+            Self::Bug(bug) => Some(bug.scenario),
+            Self::Branch(Branch::MirrorWithUndo) => None,
+            Self::Branch(_) => Some(Scenario::Main),
         }
     }
 
@@ -124,7 +125,7 @@ impl Target {
     /// # Errors
     /// If the seed fails without a deliberate bug.
     pub fn replay(self, seed: u64) -> Result<Option<Finding>, FailedSeed> {
-        let options = RunOptions { only: Some(self.scenario()), ..RunOptions::default() };
+        let options = RunOptions { only: self.scenario(), ..RunOptions::default() };
         let run_intact = || {
             let outcome = simulate(seed, options);
             match outcome.violation {
@@ -152,9 +153,8 @@ impl Target {
     /// If a seed fails without a deliberate bug.
     pub fn search(self, from: u64, former: Option<u64>) -> Result<Option<Finding>, FailedSeed> {
         let seeds = from..from.saturating_add(SEARCH_RANGE);
-        let is_relevant = |seed: &u64| {
-            self.is_relevant(&Profile::of(*seed, Length::Short, Some(self.scenario())))
-        };
+        let is_relevant =
+            |seed: &u64| self.is_relevant(&Profile::of(*seed, Length::Short, self.scenario()));
         let former = former.filter(is_relevant).map(|seed| seed % PROFILE_PERIOD);
         seeds
             .filter(is_relevant)
@@ -176,6 +176,9 @@ impl Target {
             }
             Self::Branch(Branch::RetainedWithoutTime) => {
                 matches!(profile.timestamps, Timestamps::Missing | Timestamps::Odd)
+            }
+            Self::Branch(Branch::MirrorWithUndo) => {
+                profile.has_mirrors && profile.undoes && profile.mirrors.own_site == SiteId::West
             }
             Self::Branch(_) => true,
         }

@@ -8,7 +8,7 @@
 //! | `step` | what follows a step of a broker |
 //! | `convergence` | the stable state at the end |
 //! | `features`, `link` | how the clients of the next row run beside the others |
-//! | `access`, `groups`, `recreation`, `tiering`, `undo` | ACLs; KIP-848 and share groups; a recreated topic; tiered topics; mistakes |
+//! | `access`, `groups`, `mirrors`, `recreation`, `tiering`, `undo` | ACLs; KIP-848 and share groups; a second site; a recreated topic; tiered topics; mistakes |
 //! | `disaster` | a recovery from the loss of the quorum, at the end of some runs |
 
 mod access;
@@ -21,6 +21,7 @@ mod frame_order;
 mod groups;
 mod link;
 mod logs;
+mod mirrors;
 mod recreation;
 mod step;
 mod tiering;
@@ -33,6 +34,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use tokio::task::LocalSet;
 use varve_protocol::vocabulary::BrokerId;
 use varve_test::coverage::{Branch, Coverage};
 use varve_test::invariants::{CheckResult, Invariants, Violation};
@@ -157,6 +159,8 @@ pub(super) struct World {
     features: Features,
     /// The cluster that restores a backup of this one.
     restored: Option<Box<World>>,
+    /// The second cluster of a run with mirrors.
+    other_site: Option<Box<World>>,
     /// The usual clients end before a disaster.
     has_clients: bool,
     /// The machines with a disk that a recovery has excluded.
@@ -210,19 +214,21 @@ pub struct RunOptions {
 
 /// Runs a seed.
 #[must_use]
-pub(crate) fn simulate(seed: u64, options: RunOptions) -> Outcome {
+pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let _armed = Armed::new(options.bug);
-    varve_test::run(tokio::task::unconstrained(async {
+    let run = tokio::task::unconstrained(async {
         let profile = Profile::of(seed, options.length, options.only);
         let mut world = World::new(seed, profile, SimBucket::new(seed), options);
         world.logs = options.keeps_lines.then(Logs::collect);
         let ran = world.run().await;
         outcome(world, ran.err())
-    }))
+    });
+    varve_test::run(async { LocalSet::new().run_until(run).await })
 }
 
 fn outcome(mut world: World, violation: Option<Violation>) -> Outcome {
     world.end_restored_cluster();
+    world.end_other_site();
     world.trace.note(&[world.simulation.history()]);
     if let Some(violation) = &violation {
         let Violation { invariant, what } = violation;
@@ -273,6 +279,7 @@ impl World {
             cluster,
             features: Features::default(),
             restored: None,
+            other_site: None,
             logs: None,
             steps_at_once: 0,
             has_clients: true,
@@ -313,7 +320,7 @@ impl World {
             let after_us = world.random.below(200_000);
             world.after(after_us, Event::Start(machine));
         }
-        if !world.profile.restores {
+        if !world.profile.is_secondary {
             world.begin_clients();
         }
         world.begin_faults();
@@ -340,18 +347,22 @@ impl World {
         Ok(())
     }
 
-    /// Runs a task of a broker or an event, in this cluster or in the restored one.
+    /// Runs a task of a broker or an event, in this cluster or in a secondary one.
     async fn next_step(&mut self) -> CheckResult {
         poll_fn(|context| {
-            if let Some(restored) = &mut self.restored
-                && let Poll::Ready(checked) = restored.poll_step(context)
-            {
+            let secondaries = [
+                (&mut self.restored, "the restored cluster"),
+                (&mut self.other_site, "the other site"),
+            ];
+            for (secondary, name) in secondaries {
+                let Some(secondary) = secondary else { continue };
+                let Poll::Ready(checked) = secondary.poll_step(context) else { continue };
                 for line in self.logs.iter().map(Logs::take).collect::<String>().lines() {
-                    restored.trace.line(restored.now_us, format_args!("LOG {line}"));
+                    self.trace.line(self.now_us, format_args!("LOG of {name}: {line}"));
                 }
                 return Poll::Ready(checked.map_err(|Violation { invariant, what }| Violation {
                     invariant,
-                    what: format!("in the restored cluster: {what}"),
+                    what: format!("in {name}: {what}"),
                 }));
             }
             self.poll_step(context)
@@ -382,7 +393,10 @@ impl World {
             self.run_clients(Self::receive_reports)?;
             match step {
                 Some(step) => self.on_step(step)?,
-                None => self.next_event()?,
+                None => {
+                    self.next_event()?;
+                    self.update_site();
+                }
             }
             self.run_clients(Self::receive_responses)
         }));

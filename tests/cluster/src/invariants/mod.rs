@@ -108,6 +108,9 @@ pub struct Invariants {
     /// The partitions whose committed records are unknown: they were written in another cluster, or their history may
     /// have two branches after a violation. Only the invariants of a single replica still apply.
     without_history: BTreeSet<TopicIdPartition>,
+    /// The partitions of mirrors that keep their history, by topic and index. No rule here explains a gap, or a
+    /// deletion by the source, so these must have neither.
+    pub plain_mirrors: &'static [(&'static str, i32)],
     /// All partitions that have had a replica. A recovery can bring back those of a deleted topic.
     replicated: BTreeSet<TopicIdPartition>,
     /// The partitions that have had an unclean election.
@@ -211,8 +214,12 @@ impl Invariants {
             let scratch =
                 metadata.image.stored_topics().filter(|it| it.name.starts_with(SCRATCH_PREFIX));
             self.scratch_topics.extend(scratch.map(|topic| topic.id));
-            let mirrors = metadata.image.stored_topics().filter(|topic| topic.source.is_some());
-            self.without_history.extend(mirrors.flat_map(|topic| topic.topic_id_partitions()));
+            for topic in metadata.image.stored_topics().filter(|topic| topic.source.is_some()) {
+                let is_plain = |tp: &TopicIdPartition| {
+                    self.plain_mirrors.contains(&(&*topic.name, tp.partition.0))
+                };
+                self.without_history.extend(topic.topic_id_partitions().filter(|tp| !is_plain(tp)));
+            }
         }
         let reads_shard = reads_shard && shard_version > 0;
         let partitions = reads_shard.then(|| broker.partitions());

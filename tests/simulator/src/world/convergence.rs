@@ -53,8 +53,8 @@ impl World {
             self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
             return Ok(());
         }
-        // The clients of the former cluster check that a restored one serves.
-        if self.profile.restores {
+        // The clients of a feature check that such a cluster serves.
+        if self.profile.is_secondary {
             return Ok(());
         }
         self.give_up_lost_cached_records();

@@ -3,13 +3,14 @@
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_test::SimBucket;
-use varve_test::coverage::Branch;
+use varve_test::coverage::{Branch, Coverage};
 use varve_test::erasure;
 use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Random;
 
 use super::link::Run;
-use super::{Event, RunOptions, World, access, groups, recreation, stuck, tiering, undo};
+use super::mirrors::SiteHandle;
+use super::{Event, RunOptions, World, access, groups, mirrors, recreation, stuck, tiering, undo};
 use crate::profile::Profile;
 
 const CHECK_INTERVAL_US: u64 = 100_000;
@@ -26,6 +27,10 @@ pub(super) struct Features {
     running: Vec<Feature>,
     /// In a cluster that restores a backup: the clients that check it.
     guests: Option<Run>,
+    /// In both clusters of a run with mirrors.
+    pub(super) site: Option<SiteHandle>,
+    /// Whether a backup has had all records of a mirror.
+    pub(super) has_backup_of_mirror: bool,
 }
 
 struct Feature {
@@ -64,6 +69,9 @@ impl World {
         if self.profile.has_bucket() {
             self.machines.iter_mut().for_each(tiering::configure);
         }
+        if self.profile.has_mirrors {
+            self.begin_site();
+        }
         if self.profile.has_logins {
             self.machines.iter_mut().for_each(access::configure);
             self.features.grant = Some(Run::start(&self.cluster, access::admit_anonymous));
@@ -82,7 +90,7 @@ impl World {
         }
         if self.is_healed
             && !has_topics
-            && !self.profile.restores
+            && !self.profile.is_secondary
             && self.now_us > self.convergence.healed_us + FINISHING_US_MAX
         {
             return stuck("the internal topics do not exist");
@@ -101,11 +109,10 @@ impl World {
             }
             if !feature.is_excused {
                 feature.run.result()?;
-                feature
-                    .run
-                    .take_erased()
-                    .iter()
-                    .try_for_each(|marker| self.check_erased(marker))?;
+                for marker in feature.run.take_erased() {
+                    self.check_erased(&marker)?;
+                    self.coverage.hit(Branch::PurgeCompleted);
+                }
             }
             if feature.run.is_done() || (feature.is_excused && self.clients.is_stopped()) {
                 self.trace.line(self.now_us, format_args!("ENDED {}", feature.branch.name()));
@@ -113,9 +120,7 @@ impl World {
                 if !feature.is_excused {
                     self.coverage.hit(feature.branch);
                 }
-                if feature.branch == Branch::RecordsTiered {
-                    self.end_restored_cluster();
-                }
+                self.on_feature_ended(feature.branch);
             } else if self.is_healed && self.now_us > self.convergence.healed_us + FINISHING_US_MAX
             {
                 return stuck(format!("not reached: {}", feature.branch.name()));
@@ -134,20 +139,65 @@ impl World {
             names.contains(&name)
                 || name.starts_with(undo::PREFIX)
                 || name.starts_with(undo::PURGED_PREFIX)
-                || (self.profile.restores && name == CONSUMER_OFFSETS)
+                || name.starts_with(mirrors::PREFIX)
+                || (self.profile.is_secondary && name == CONSUMER_OFFSETS)
         };
         let topics = self.invariants.newest.image.stored_topics().filter(|it| is_wanted(&it.name));
         topics.flat_map(|topic| topic.topic_id_partitions()).collect()
     }
 
+    /// Ends a restored cluster or the other site, and adds its results to those of this cluster.
+    fn end_secondary(&mut self, secondary: Option<Box<Self>>, name: &str) {
+        let Some(secondary) = secondary else { return };
+        self.events += secondary.events;
+        self.coverage.add(&secondary.coverage);
+        self.trace.note(&[secondary.simulation.history()]);
+        (0..secondary.machines.len()).for_each(|index| secondary.simulation.kill(index));
+        for line in secondary.trace.into_lines() {
+            self.trace.line(self.now_us, format_args!("{name} {line}"));
+        }
+    }
+
     pub(super) fn end_restored_cluster(&mut self) {
-        let Some(restored) = self.restored.take() else { return };
-        self.events += restored.events;
-        self.coverage.add(&restored.coverage);
-        self.trace.note(&[restored.simulation.history()]);
-        (0..restored.machines.len()).for_each(|index| restored.simulation.kill(index));
-        for line in restored.trace.into_lines() {
-            self.trace.line(self.now_us, format_args!("RESTORED {line}"));
+        let restored = self.restored.take();
+        self.end_secondary(restored, "RESTORED");
+    }
+
+    pub(super) fn end_other_site(&mut self) {
+        let mut other_site = self.other_site.take();
+        // The last checks depend on the faults that this cluster has had itself.
+        other_site.iter_mut().for_each(|other| other.coverage = Coverage::default());
+        self.end_secondary(other_site, "OTHER");
+    }
+
+    pub(super) fn start_other_site(&mut self) -> Self {
+        let seed = self.random.draw();
+        let profile = Profile::for_other_site(seed, self.profile.mirrors.other_brokers);
+        self.new_secondary(seed, profile, SimBucket::new(seed))
+    }
+
+    fn new_secondary(&self, seed: u64, profile: Profile, bucket: SimBucket) -> Self {
+        let options = RunOptions { keeps_lines: self.trace.is_read(), ..RunOptions::default() };
+        Self::new(seed, profile, bucket, options)
+    }
+
+    fn on_feature_ended(&mut self, branch: Branch) {
+        match branch {
+            Branch::RecordsTiered => self.end_restored_cluster(),
+            Branch::MirrorsChecked => self.end_other_site(),
+            _ => {}
+        }
+        let together = [
+            Branch::MirrorsChecked,
+            Branch::MistakesUndone,
+            Branch::OperationUndone,
+            Branch::PurgeCompleted,
+        ];
+        if self.features.has_backup_of_mirror
+            && together.contains(&branch)
+            && together.iter().all(|branch| self.coverage.count(*branch) > 0)
+        {
+            self.coverage.hit(Branch::MirrorWithUndo);
         }
     }
 
@@ -182,6 +232,15 @@ impl World {
                 undo::run(run, random, changes_cluster)
             });
         }
+        if self.profile.has_mirrors {
+            let mirroring = self.start_mirroring();
+            self.features.running.push(Feature {
+                run: Run::start_local(&self.cluster, mirroring),
+                branch: Branch::MirrorsChecked,
+                topics: [&[mirrors::PREFIX][..], &internal].concat(),
+                is_excused: false,
+            });
+        }
     }
 
     /// Damage can put an old copy of a file back, or write records to any other file.
@@ -208,8 +267,7 @@ impl World {
     fn start_restored_cluster(&mut self, bucket: SimBucket) -> Run {
         self.coverage.hit(Branch::BackupRestored);
         let seed = self.random.draw();
-        let options = RunOptions { keeps_lines: self.trace.is_read(), ..RunOptions::default() };
-        let mut restored = World::new(seed, Profile::for_restore(seed), bucket.share(), options);
+        let mut restored = self.new_secondary(seed, Profile::for_restore(seed), bucket.share());
         let run = Run::new(&restored.cluster);
         restored.features.guests = Some(run.clone());
         self.restored = Some(Box::new(restored));

@@ -60,15 +60,26 @@ impl Run {
         body: impl FnOnce(Self) -> F,
     ) -> Self {
         let run = Self::new(cluster);
-        let body = body(run.clone());
-        let state = Arc::clone(&run.state);
-        run.spawn(async move {
-            let result = body.await;
-            let mut state = state.lock();
-            state.violation = state.violation.take().or(result.err());
-            state.is_done = true;
-        });
+        run.spawn(run.clone().finish(body(run.clone())));
         run
+    }
+
+    /// The same for a task that is not `Send`.
+    pub(super) fn start_local(
+        cluster: &ClusterHandle,
+        body: impl Future<Output = CheckResult> + 'static,
+    ) -> Self {
+        let run = Self::new(cluster);
+        let task = spawn::local_task(run.clone().catch_panic(Box::pin(run.clone().finish(body))));
+        run.state.lock().tasks.push(task);
+        run
+    }
+
+    async fn finish(self, body: impl Future<Output = CheckResult>) {
+        let result = body.await;
+        let mut state = self.state.lock();
+        state.violation = state.violation.take().or(result.err());
+        state.is_done = true;
     }
 
     /// Starts a client. Its panic is a violation.
@@ -76,17 +87,19 @@ impl Run {
         self.spawn_boxed(Box::pin(client));
     }
 
-    fn spawn_boxed(&self, mut client: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        let run = self.clone();
-        let task = spawn::task(poll_fn(move |context| {
-            catch_unwind(AssertUnwindSafe(|| client.as_mut().poll(context))).unwrap_or_else(
-                |panic| {
-                    run.check(false, "assertions hold", || panic_message(&*panic));
-                    Poll::Ready(())
-                },
-            )
-        }));
+    fn spawn_boxed(&self, client: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        let task = spawn::task(self.clone().catch_panic(client));
         self.state.lock().tasks.push(task);
+    }
+
+    fn catch_panic(self, mut client: impl Future<Output = ()> + Unpin) -> impl Future<Output = ()> {
+        poll_fn(move |context| {
+            let polled = catch_unwind(AssertUnwindSafe(|| Pin::new(&mut client).poll(context)));
+            polled.unwrap_or_else(|panic| {
+                self.check(false, "assertions hold", || panic_message(&*panic));
+                Poll::Ready(())
+            })
+        })
     }
 
     /// Whether the main task has ended.

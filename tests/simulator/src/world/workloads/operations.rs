@@ -9,10 +9,10 @@ use varve_protocol::vocabulary::TimestampMs;
 use varve_test::coverage::Branch;
 use varve_test::invariants::{SCRATCH_PREFIX, undo_retention_ms};
 
-use crate::world::World;
 use crate::world::tiering::FRAGILE_TOPICS;
 use crate::world::workloads::administrator::requests::new_topic;
 use crate::world::workloads::administrator::{KEYED_TOPIC, TOPIC};
+use crate::world::{World, mirrors};
 
 /// The topic whose `write.caching` changes.
 pub(crate) const CACHED_TOPIC: &str = "cached";
@@ -100,6 +100,8 @@ impl World {
         topic.starts_with(FLOOD_PREFIX)
             || topic.starts_with(SCRATCH_PREFIX)
             || (self.features.have_ended() && FRAGILE_TOPICS.contains(&topic))
+            // The other site has ended.
+            || (self.features.have_ended() && topic.starts_with(mirrors::PREFIX))
     }
 
     /// Returns an operation that is kept for too long. Nothing expires by a wrong clock.

@@ -12,7 +12,7 @@ use varve_test::machine::Machine;
 
 use super::BatchId;
 use super::files::kind_of;
-use crate::world::{World, undo};
+use crate::world::{World, mirrors, undo};
 
 impl World {
     /// Notes what is left after damage. Within the promise, the usual invariants check this.
@@ -46,6 +46,7 @@ impl World {
             let topic = invariants.newest.image.stored_topic(tp.topic_id);
             let may_expire = invariants.compaction.is_compacted(tp)
                 || topic.is_some_and(|topic| topic.name.starts_with(undo::PREFIX))
+                || topic.is_some_and(|topic| topic.name.starts_with(mirrors::PREFIX))
                 || (self.profile.retains && self.clients.tps().contains(&tp));
             if is_moving || may_expire {
                 continue;

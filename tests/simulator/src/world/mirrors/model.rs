@@ -6,29 +6,26 @@ use varve_client::ProducerRecord;
 use varve_protocol::vocabulary::LeaderEpoch;
 
 use super::log::Entry;
+use crate::profile::{SiteId, TopicDamage};
 
 pub(super) type Partition = (&'static str, i32);
 
+/// The names of all these topics begin with it.
+pub(in crate::world) const PREFIX: &str = "mirrored-";
 /// A group copies this partition to [`OUTPUT`], and a consumer reads it.
-pub(super) const INPUT: Partition = ("orders", 0);
-pub(super) const TRIMMED: Partition = ("orders", 1);
+pub(super) const INPUT: Partition = ("mirrored-orders", 0);
+pub(super) const TRIMMED: Partition = ("mirrored-orders", 1);
 /// The source adds it in some runs.
-pub(super) const ADDED: Partition = ("orders", 2);
-pub(super) const OUTPUT: Partition = ("copies", 0);
-pub(super) const COMPACTED: Partition = ("keys", 0);
+pub(super) const ADDED: Partition = ("mirrored-orders", 2);
+pub(super) const OUTPUT: Partition = ("mirrored-copies", 0);
+pub(super) const COMPACTED: Partition = ("mirrored-keys", 0);
 /// The source loses its records, deletes it, or creates it again.
-pub(super) const FRAGILE: Partition = ("fragile", 0);
+pub(super) const FRAGILE: Partition = ("mirrored-fragile", 0);
 pub(super) const PARTITIONS: [Partition; 6] = [INPUT, TRIMMED, ADDED, OUTPUT, COMPACTED, FRAGILE];
 pub(super) const TOPICS: [&str; 4] = [INPUT.0, OUTPUT.0, COMPACTED.0, FRAGILE.0];
 
 /// Of each record that is no tombstone. A header has the number of its write.
 pub(super) const VALUE: &str = "a value";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum SiteId {
-    East,
-    West,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Model {
@@ -42,9 +39,8 @@ pub(super) struct Model {
     pub(super) trimmed_inputs: Vec<Entry>,
     /// All gaps that a mirror of [`COMPACTED`] has copied are below this offset. A reversal resets its own record of them.
     pub(super) gaps_end: i64,
-    pub(super) damage: Option<Damage>,
-    /// Whether each promotion has fenced its source.
-    pub(super) is_fenced: bool,
+    /// What has happened to [`FRAGILE`].
+    pub(super) damage: Option<TopicDamage>,
     pub(super) has_failed_over: bool,
     /// The partitions for which the failover has warned that they may differ from their source.
     pub(super) doubtful: BTreeSet<Partition>,
@@ -88,14 +84,6 @@ pub(super) enum History {
     Common,
     Lost,
     AfterLoss,
-}
-
-/// What has happened to [`FRAGILE`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Damage {
-    LostRecords,
-    Deleted,
-    Recreated,
 }
 
 impl Model {
@@ -151,14 +139,5 @@ impl Write {
         let record = ProducerRecord::new(topic, VALUE).partition(index).key(vec![self.key]);
         let record = record.header("number", number.to_string());
         if self.is_tombstone { record.null_value() } else { record }
-    }
-}
-
-impl SiteId {
-    pub(super) fn other(self) -> Self {
-        match self {
-            Self::East => Self::West,
-            Self::West => Self::East,
-        }
     }
 }

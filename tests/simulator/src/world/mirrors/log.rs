@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 use varve_protocol::records::{Batches, ControlRecordType, DecompressLimits, Header};
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
-use varve_test::{BrokerId, TestCluster};
+use varve_test::{BrokerId, ClusterHandle};
 
 use super::model::Partition;
 
@@ -32,7 +32,7 @@ pub(super) struct Entry {
 impl Log {
     /// `None` if the broker does not run, or has no such replica.
     pub(super) fn read(
-        cluster: &TestCluster,
+        cluster: &ClusterHandle,
         broker: BrokerId,
         (topic, index): Partition,
     ) -> Option<Self> {

@@ -18,8 +18,10 @@ use varve_test::invariants::{CheckResult, violated};
 
 use super::invariants::NO_SKIP;
 use super::log::number_in;
-use super::model::{COMPACTED, End, INPUT, OUTPUT, SiteId, TRIMMED, Write};
-use super::{Run, SECOND, beside, retry, until};
+use super::model::{COMPACTED, End, INPUT, OUTPUT, TRIMMED, Write};
+use super::{MirrorRun, SECOND, beside, retry, until};
+use crate::profile::SiteId;
+use crate::world::link::TRANSACTION_TIMEOUT;
 
 /// The group that copies [`INPUT`] to [`OUTPUT`].
 pub(super) const COPIER: &str = "copier";
@@ -41,7 +43,7 @@ struct ConsumerPosition {
     epoch: Option<LeaderEpoch>,
 }
 
-impl Run {
+impl MirrorRun {
     /// The producers of west wait for the promotion, and those of east continue after it.
     pub(super) async fn write_records(&self) {
         let on_site = async |site| {
@@ -87,10 +89,11 @@ impl Run {
         transactional_id: Option<&str>,
     ) -> Result<Producer, ConnectError> {
         let compression = self.pick(&[Compression::None, Compression::Lz4]);
-        let builder =
-            self.site(site).cluster.try_client().await?.producer().compression(compression);
+        let builder = self.site(site).new_client().await?.producer().compression(compression);
         match transactional_id {
-            Some(id) => builder.transactional_id(id).build().await,
+            Some(id) => {
+                builder.transactional_id(id).transaction_timeout(TRANSACTION_TIMEOUT).build().await
+            }
             None => builder.build().await,
         }
     }
@@ -124,7 +127,7 @@ impl Run {
     }
 
     async fn write_transactions(&self, site: SiteId) -> Result<Infallible, AnyError> {
-        let producer = self.producer(site, Some("writer")).await?;
+        let producer = self.producer(site, Some("mirrored-writer")).await?;
         loop {
             let transaction = producer.begin().await?;
             let mut numbers = Vec::new();
@@ -153,7 +156,7 @@ impl Run {
 
     async fn copy(&self, site: SiteId, is_transactional: bool) -> Result<Infallible, AnyError> {
         let producer = self.producer(site, is_transactional.then_some(COPIER)).await?;
-        let client = self.site(site).cluster.try_client().await?;
+        let client = self.site(site).new_client().await?;
         let mut consumer = client
             .consumer(COPIER)
             .assign([TopicPartition::new(INPUT.0, INPUT.1)])

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use tokio::time::timeout;
 use varve_client::manage_mirrors::MirrorAction;
 use varve_client::{
     AdminError, CommittedOffset, ElectionType, ErrorCode, NewPartitions, NewTopic, TopicPartition,
@@ -9,31 +10,34 @@ use varve_client::{
 use varve_metadata::MetadataImage;
 use varve_test::BrokerId;
 
-use super::model::{
-    ADDED, COMPACTED, Damage, FRAGILE, History, INPUT, OUTPUT, SiteId, TRIMMED, Write,
-};
+use super::log::{Entry, Log};
+use super::model::{ADDED, COMPACTED, FRAGILE, History, INPUT, OUTPUT, Partition, TRIMMED, Write};
 use super::operator::{order, request};
 use super::site::Site;
-use super::{Run, retry, until};
+use super::{MirrorRun, SECOND, retry, until};
+use crate::profile::{SiteId, TopicDamage};
+use crate::world::link::for_any_clock;
 
 /// A topic of west that is no mirror.
-pub(super) const LOCAL: &str = "local";
+pub(super) const LOCAL: &str = "mirrored-none";
 /// A group that commits at east, and then [`EARLY_OFFSET`] at west, before the promotion.
 pub(super) const EARLY_GROUP: &str = "early";
 pub(super) const EARLY_OFFSET: i64 = 1;
 
-impl Run {
+impl MirrorRun {
     pub(super) async fn create_topics(&self) {
-        let compacted = NewTopic::new(COMPACTED.0)
+        let keeps_tombstones = !self.plan.deletes_key_in_pause && self.one_in(2);
+        let tombstone_ms = if keeps_tombstones { "86400000" } else { self.pick(&["0", "2000"]) };
+        let compacted = new_topic(&self.east, COMPACTED.0, 1)
             .config("cleanup.policy", "compact")
-            .config("delete.retention.ms", self.pick(&["0", "2000", "86400000"]))
+            .config("delete.retention.ms", tombstone_ms)
             .config("min.cleanable.dirty.ratio", "0")
             .config("segment.ms", "1000");
-        let plain = [NewTopic::new(INPUT.0).partitions(2), NewTopic::new(OUTPUT.0).partitions(1)];
-        for topic in plain.into_iter().chain([compacted.partitions(1), self.fragile_topic()]) {
+        let plain = [new_topic(&self.east, INPUT.0, 2), new_topic(&self.east, OUTPUT.0, 1)];
+        for topic in plain.into_iter().chain([compacted, self.fragile_topic()]) {
             create(&self.east, topic).await;
         }
-        create(&self.west, NewTopic::new(LOCAL).partitions(1)).await;
+        create(&self.west, new_topic(&self.west, LOCAL, 1)).await;
         self.write_some(Write::new(SiteId::East, INPUT)).await;
         self.write_some(Write::new(SiteId::East, FRAGILE)).await;
         commit_early(&self.east, EARLY_OFFSET - 1).await;
@@ -44,13 +48,13 @@ impl Run {
         tokio::join!(
             biased;
             self.move_early_group(),
-            self.sometimes(3, async { self.model.borrow_mut().has_consumer_moved = true }),
-            self.sometimes(2, self.trim()),
-            self.sometimes(3, self.delete_key_during_pause()),
-            self.sometimes(6, self.pause_mirror(TRIMMED.0, async {})),
-            self.sometimes(8, self.pause_mirror(OUTPUT.0, async {})),
-            self.sometimes(4, self.add_partition()),
-            self.sometimes(3, self.damage()),
+            self.soon(self.one_in(3), async { self.model.borrow_mut().has_consumer_moved = true }),
+            self.soon(self.plan.trims, self.trim()),
+            self.soon(self.plan.deletes_key_in_pause, self.delete_key_during_pause()),
+            self.soon(self.one_in(6), self.pause_mirror(TRIMMED.0, async {})),
+            self.soon(self.one_in(8), self.pause_mirror(OUTPUT.0, async {})),
+            self.soon(self.one_in(4), self.add_partition()),
+            self.damage(),
         );
     }
 
@@ -66,9 +70,9 @@ impl Run {
         retry("write some records", attempt).await;
     }
 
-    async fn sometimes(&self, count: u64, event: impl Future<Output = ()>) {
+    async fn soon(&self, occurs: bool, event: impl Future<Output = ()>) {
         self.pause(0..=5_000).await;
-        if self.one_in(count) {
+        if occurs {
             Box::pin(event).await;
         }
     }
@@ -98,9 +102,26 @@ impl Run {
     async fn delete_key_during_pause(&self) {
         let write = Write { key: u8::MAX, ..Write::new(SiteId::East, COMPACTED) };
         self.write_some(write).await;
-        self.pause(0..=500).await;
-        self.pause_mirror(COMPACTED.0, self.write_some(Write { is_tombstone: true, ..write }))
-            .await;
+        self.mostly_wait(|| self.has_caught_up(COMPACTED)).await;
+        let delete = async {
+            self.write_some(Write { is_tombstone: true, ..write }).await;
+            let has_key = |entry: &Entry| self.model.borrow().writes[entry.number].key == write.key;
+            let is_removed = |log: Log| !log.entries.iter().any(has_key);
+            self.mostly_wait(|| self.east.log(COMPACTED).is_some_and(is_removed)).await;
+        };
+        self.pause_mirror(COMPACTED.0, delete).await;
+    }
+
+    /// Faults would seldom leave the time for the state that makes an event dangerous.
+    async fn mostly_wait(&self, is_so: impl Fn() -> bool) {
+        if !self.one_in(4) {
+            _ = timeout(8 * SECOND, until(is_so)).await;
+        }
+    }
+
+    fn has_caught_up(&self, partition: Partition) -> bool {
+        let logs = self.west.log(partition).zip(self.east.log(partition));
+        logs.is_some_and(|(own, theirs)| own.end >= theirs.end)
     }
 
     async fn pause_mirror(&self, topic: &str, meanwhile: impl Future<Output = ()>) {
@@ -119,11 +140,17 @@ impl Run {
     }
 
     async fn damage(&self) {
-        use Damage::*;
-        let damage = match self.pick(&[LostRecords, LostRecords, Recreated, Recreated, Deleted]) {
-            LostRecords if self.east.cluster.brokers().len() == 1 => Recreated,
-            damage => damage,
+        use TopicDamage::*;
+        let Some(damage) = self.plan.damage else { return };
+        self.pause(0..=5_000).await;
+        let cluster = &self.east.cluster;
+        let read_id = async || {
+            cluster
+                .newest_image()
+                .and_then(|image| image.topic_id(FRAGILE.0))
+                .ok_or("no broker has it")
         };
+        let old_id = retry("find the topic", read_id).await;
         tracing::info!(?damage, "RUN");
         self.model.borrow_mut().damage = Some(damage);
         if damage == LostRecords {
@@ -137,29 +164,25 @@ impl Run {
         if damage == Recreated {
             create(&self.east, self.fragile_topic()).await;
             // Until then, a broker with old metadata can add a record to the old topic.
-            let cluster = &self.east.cluster;
-            cluster.settled().await.expect("a cluster recovers");
-            let id = |image: &MetadataImage| image.topic_id(FRAGILE.0);
-            let newest = || cluster.newest_image().and_then(|image| id(&image));
-            until(|| {
-                let newest = newest();
-                cluster.has_applied(|image| id(image) == newest)
-            })
-            .await;
+            let is_new =
+                |image: &MetadataImage| image.topic_id(FRAGILE.0).is_some_and(|id| id != old_id);
+            until(|| cluster.has_applied(is_new)).await;
         }
         if damage != Deleted {
-            self.write_some(Write {
-                history: History::AfterLoss,
-                ..Write::new(SiteId::East, FRAGILE)
-            })
-            .await;
+            let write = Write { history: History::AfterLoss, ..Write::new(SiteId::East, FRAGILE) };
+            // The new history is often longer than the mirror.
+            for _ in 0..self.pick(&[1, 3, 3]) {
+                self.write_some(write).await;
+            }
+            let has_halted = || self.west.mirror(FRAGILE).is_some_and(|state| state.halt.is_some());
+            self.mostly_wait(has_halted).await;
         }
     }
 
     /// A second election can choose the complete replica before it has truncated. Then nothing is lost.
     pub(super) fn note_returned_records(&self) {
         let mut model = self.model.borrow_mut();
-        if model.damage != Some(Damage::LostRecords) || self.east.mirror(FRAGILE).is_some() {
+        if model.damage != Some(TopicDamage::LostRecords) || self.east.mirror(FRAGILE).is_some() {
             return;
         }
         let Some(log) = self.east.log(FRAGILE) else { return };
@@ -176,16 +199,25 @@ impl Run {
 
     /// An unclean election makes a replica without the last records the leader.
     async fn lose_records(&self) {
-        let _exclusive = self.east.machines.lock().await;
-        let cluster = &self.east.cluster;
+        let east = &self.east;
+        let cluster = &east.cluster;
         let [complete, behind] = [BrokerId(1), BrokerId(2)];
-        cluster.settled().await.expect("a cluster recovers");
-        cluster.crash(behind);
+        east.end_faults().await;
+        until(|| cluster.is_settled()).await;
+        // docs/explanation/guarantees.md: "You give up the promise with `acks=1`,
+        // `min.insync.replicas=1`, `write.caching=true` or an unclean election."
+        east.act(|world| {
+            let image = world.invariants.newest.image.clone();
+            let topic = image.topic(FRAGILE.0).expect("nothing deletes it");
+            topic.topic_id_partitions().for_each(|tp| world.invariants.end_history(tp));
+        })
+        .await;
+        east.stop(behind).await;
         self.write_some(Write { history: History::Lost, ..Write::new(SiteId::East, FRAGILE) })
             .await;
-        self.pause(0..=1_000).await;
-        cluster.crash(complete);
-        cluster.restart(behind);
+        self.mostly_wait(|| self.has_caught_up(FRAGILE)).await;
+        east.stop(complete).await;
+        east.restart(behind).await;
         let partitions = [TopicPartition::new(FRAGILE.0, FRAGILE.1)];
         let elect = async || {
             let admin = self.east.admin();
@@ -194,13 +226,25 @@ impl Run {
             has_won.then_some(()).ok_or(elected)
         };
         retry("elect", elect).await;
-        cluster.restart(complete);
+        east.restart(complete).await;
     }
 
     fn fragile_topic(&self) -> NewTopic {
-        let replicas = self.east.cluster.brokers().into_iter().take(2).map(|id| id.0).collect();
-        NewTopic::new(FRAGILE.0).assignment(0, replicas).config("min.insync.replicas", "1")
+        if self.plan.damage != Some(TopicDamage::LostRecords) {
+            return new_topic(&self.east, FRAGILE.0, 1);
+        }
+        NewTopic::new(FRAGILE.0)
+            .assignment(0, vec![1, 2])
+            .config("min.insync.replicas", "1")
+            .config("message.timestamp.after.max.ms", i64::MAX.to_string())
+            .config("retention.ms", "-1")
     }
+}
+
+/// The operator who makes mistakes can shorten the default retention.
+fn new_topic(site: &Site, name: &str, partitions: i32) -> NewTopic {
+    let replicas = if site.cluster.brokers().len() == 1 { 1 } else { 3 };
+    for_any_clock(name, partitions).replication_factor(replicas).config("retention.ms", "-1")
 }
 
 async fn create(site: &Site, topic: NewTopic) {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::{sleep, timeout};
-use varve_client::{ProducerRecord, TopicPartition};
+use varve_client::{BackupSource, ProducerRecord, TopicPartition};
 use varve_mirror::{Comparison, RemoteSide, Verdict, verify};
 use varve_protocol::mirror::HaltReason;
 use varve_protocol::vocabulary::Offset;
@@ -14,11 +14,12 @@ use super::events::{EARLY_GROUP, EARLY_OFFSET, LOCAL};
 use super::link::LinkFault;
 use super::log::{Entry, Log};
 use super::model::{
-    COMPACTED, Damage, End, FRAGILE, History, INPUT, Model, OUTPUT, PARTITIONS, Partition, TOPICS,
-    TRIMMED, Write,
+    COMPACTED, End, FRAGILE, History, INPUT, Model, OUTPUT, PARTITIONS, Partition, TOPICS, TRIMMED,
+    Write,
 };
 use super::site::Site;
-use super::{Run, SECOND, beside, retry};
+use super::{MirrorRun, SECOND, beside, retry};
+use crate::profile::TopicDamage;
 
 const PREFIX: &str = "1: a mirror is a prefix of one history of its source";
 const CLEANUP: &str = "2: a verified mirror shows no aborted record and no deleted key";
@@ -30,11 +31,11 @@ const HAS_OUTPUT: &str = "7: after a failover, each passed input has its output"
 const NO_HARM: &str = "8: a source deletes no topic and stalls no other one";
 const CONVERGES: &str = "9: a mirror catches up or has a reason to halt, and verify is right";
 
-/// A mirror doubts a missing topic for 30 s, and an abandoned transaction ends after 60 s.
+/// A mirror doubts a missing topic for 30 s, and a broker can stay ejected for longer.
 const PATIENCE_SECONDS: u32 = 120;
 
 /// Checks the leader of each mirror every second. Returns only a violation.
-pub(super) async fn watch(run: &Run) -> CheckResult {
+pub(super) async fn watch(run: &MirrorRun) -> CheckResult {
     loop {
         sleep(SECOND).await;
         run.note_cuts();
@@ -46,7 +47,7 @@ pub(super) async fn watch(run: &Run) -> CheckResult {
 }
 
 /// After the faults and the producers have ended.
-pub(super) async fn check_end(run: &Run) -> CheckResult {
+pub(super) async fn check_end(run: &MirrorRun) -> CheckResult {
     run.note_cuts();
     let owner = run.site(run.model.borrow().owner(INPUT));
     let converged = eventually(|| {
@@ -54,6 +55,15 @@ pub(super) async fn check_end(run: &Run) -> CheckResult {
             catches_up_or_halts(run, site, partition)?;
             replicas_agree(site, partition)?;
             check_mirror(&run.model.borrow(), site, partition)?;
+        }
+        // The next checks read these logs.
+        for partition in PARTITIONS {
+            let site = run.site(run.model.borrow().owner(partition));
+            if site.cluster.newest_image().is_some_and(|image| {
+                image.topic(partition.0).is_some_and(|topic| partition.1 < topic.partition_count())
+            }) {
+                leader_log(site, partition)?;
+            }
         }
         nothing_is_skipped(run, owner)
     });
@@ -68,7 +78,28 @@ pub(super) async fn check_end(run: &Run) -> CheckResult {
     for partition in [INPUT, FRAGILE] {
         verify_is_right(run, partition).await?;
     }
+    if run.backs_up {
+        backup_has_input(run.site(run.plan.own_site)).await;
+    }
     source_harms_nothing(run).await
+}
+
+/// Makes backups until one has all records of [`INPUT`]. The invariants of each step compare the uploads with the log.
+async fn backup_has_input(site: &Site) {
+    let end = retry("read", async || site.log(INPUT).ok_or("no leader")).await.last_stable;
+    let admin = site.admin();
+    let back_up = async || {
+        // Another topic may fail to upload.
+        let result = admin.back_up(2 * SECOND).await.map(drop);
+        let backup = admin.describe_backup(&BackupSource::default()).await.ok();
+        let topic =
+            backup.into_iter().flat_map(|backup| backup.topics).find(|topic| topic.name == INPUT.0);
+        topic.filter(|topic| topic.partitions[0].end.0 >= end).ok_or(result)
+    };
+    retry("back up", back_up).await;
+    if site.mirror(INPUT).is_some() {
+        site.act(|world| world.features.has_backup_of_mirror = true).await;
+    }
 }
 
 fn check_mirror(model: &Model, site: &Site, partition: Partition) -> CheckResult {
@@ -121,8 +152,7 @@ fn is_prefix(model: &Model, partition: Partition, log: &Log) -> CheckResult {
 
 /// Invariant 1. Each replica compacts at its own time.
 fn replicas_agree(site: &Site, partition: Partition) -> CheckResult {
-    let read =
-        |broker| Log::read(&site.cluster, broker, partition).map(|log| (log.end, log.entries));
+    let read = |broker| site.replica(broker, partition).map(|log| (log.end, log.entries));
     let mut logs: Vec<_> = site.cluster.brokers().into_iter().filter_map(read).collect();
     logs.dedup_by(|one, other| one.0 == other.0 && (partition == COMPACTED || one.1 == other.1));
     match logs.len() {
@@ -156,7 +186,7 @@ fn keeps_last_value(model: &Model, entry: &Entry) -> bool {
 }
 
 /// Invariant 2. A failover can come before a mirror has caught up.
-fn shows_no_deleted_key(run: &Run, site: &Site) -> CheckResult {
+fn shows_no_deleted_key(run: &MirrorRun, site: &Site) -> CheckResult {
     let model = run.model.borrow();
     let is_promised = site.mirror(COMPACTED).is_some_and(|state| state.halt.is_none());
     match site.log(COMPACTED).filter(|_| is_promised && !model.has_failed_over) {
@@ -189,7 +219,7 @@ fn has_last_values(model: &Model, log: &Log) -> CheckResult {
 }
 
 /// Invariant 3, for the records that east has after the cut. Its producers may continue meanwhile.
-pub(super) async fn alerts_name_strays(run: &Run) -> CheckResult {
+pub(super) async fn alerts_name_strays(run: &MirrorRun) -> CheckResult {
     let known_count = run.model.borrow().writes.len();
     eventually(|| {
         for partition in [INPUT, TRIMMED, OUTPUT, COMPACTED] {
@@ -212,7 +242,7 @@ pub(super) async fn alerts_name_strays(run: &Run) -> CheckResult {
 }
 
 /// Invariant 3 behind a fence, and the second half of invariant 4.
-fn acknowledged_records_stay(run: &Run, partition: Partition) -> CheckResult {
+fn acknowledged_records_stay(run: &MirrorRun, partition: Partition) -> CheckResult {
     let model = run.model.borrow();
     // West may have the other history.
     if partition == FRAGILE && model.damage.is_some() && model.has_failed_over {
@@ -228,13 +258,15 @@ fn acknowledged_records_stay(run: &Run, partition: Partition) -> CheckResult {
         let is_kept = log.as_ref().is_some_and(|log| {
             log.has(number) || offset < log.start || (partition == COMPACTED && offset < log.end)
         });
-        if is_stray && model.is_fenced || !is_stray && !is_kept {
+        if is_stray && run.plan.fences() || !is_stray && !is_kept {
             let invariant = if write.site == owner.id { CUT } else { NO_LOSS };
             return violated(invariant, format!("{:?} lacks {write:?}", owner.id));
         }
     }
     match owner.mirror(partition).and_then(|state| state.cut?.strays()) {
-        Some(strays) if model.is_fenced => violated(NO_LOSS, format!("{partition:?}: {strays:?}")),
+        Some(strays) if run.plan.fences() => {
+            violated(NO_LOSS, format!("{partition:?}: {strays:?}"))
+        }
         _ => Ok(()),
     }
 }
@@ -256,7 +288,7 @@ fn no_transaction_stays_open(log: &Log, cut: i64) -> CheckResult {
 }
 
 /// Invariant 6, once the group and the running consumer have reached the end.
-fn nothing_is_skipped(run: &Run, owner: &Site) -> CheckResult {
+fn nothing_is_skipped(run: &MirrorRun, owner: &Site) -> CheckResult {
     let model = run.model.borrow();
     let input = leader_log(owner, INPUT)?;
     let output = leader_log(owner, OUTPUT)?;
@@ -287,7 +319,7 @@ async fn own_offsets_stay(site: &Site) -> CheckResult {
 }
 
 /// Invariant 7, before the group continues at west.
-pub(super) async fn passed_input_has_output(run: &Run) -> CheckResult {
+pub(super) async fn passed_input_has_output(run: &MirrorRun) -> CheckResult {
     let passed = group_offset(&run.west, COPIER).await;
     let read = async || run.west.log(INPUT).zip(run.west.log(OUTPUT)).ok_or("no leader");
     let (input, output) = retry("read", read).await;
@@ -301,7 +333,7 @@ pub(super) async fn passed_input_has_output(run: &Run) -> CheckResult {
 }
 
 /// Invariant 7. The failover warns about records that the source has deleted before they were copied.
-pub(super) async fn trimmed_input_has_output(run: &Run) -> CheckResult {
+pub(super) async fn trimmed_input_has_output(run: &MirrorRun) -> CheckResult {
     let read = async || run.west.log(TRIMMED).zip(run.west.log(OUTPUT)).ok_or("no leader");
     let (input, output) = retry("read", read).await;
     let model = run.model.borrow();
@@ -326,7 +358,7 @@ fn keeps_untrimmed_records(model: &Model, partition: Partition, log: &Log) -> Ch
 }
 
 /// Invariant 8.
-pub(super) async fn source_harms_nothing(run: &Run) -> CheckResult {
+pub(super) async fn source_harms_nothing(run: &MirrorRun) -> CheckResult {
     let west = &run.west;
     let image = west.cluster.newest_image().expect("a broker runs");
     if let Some(topic) = TOPICS.iter().find(|topic| image.topic(topic).is_none()) {
@@ -337,13 +369,15 @@ pub(super) async fn source_harms_nothing(run: &Run) -> CheckResult {
             keeps_untrimmed_records(&run.model.borrow(), partition, &log)?;
         }
     }
-    west.link.disturb(LinkFault::Stall, None);
-    let write = async {
-        let producer = west.cluster.client().await.producer().build().await.ok()?;
-        producer.send(ProducerRecord::new(LOCAL, "local")).await.ok()
+    let write = async || {
+        let producer = run.producer(west.id, None).await.map_err(|error| error.to_string())?;
+        producer.send(ProducerRecord::new(LOCAL, "local")).await.map_err(|error| error.to_string())
     };
-    match timeout(5 * SECOND, write).await {
-        Ok(Some(_)) => Ok(()),
+    // The topic may still recover from the faults.
+    retry("write", &write).await;
+    west.link.disturb(LinkFault::Stall, None);
+    match timeout(5 * SECOND, write()).await {
+        Ok(Ok(_)) => Ok(()),
         _ => violated(NO_HARM, "a local topic takes no record".to_owned()),
     }
 }
@@ -353,10 +387,10 @@ fn halt_has_reason(model: &Model, partition: Partition, halt: HaltReason) -> Che
     let damage = model.damage.filter(|_| partition == FRAGILE);
     let has_reason = match halt {
         HaltReason::Paused => true,
-        HaltReason::TopicDeleted => damage == Some(Damage::Deleted),
-        HaltReason::TopicRecreated => damage == Some(Damage::Recreated),
+        HaltReason::TopicDeleted => damage == Some(TopicDamage::Deleted),
+        HaltReason::TopicRecreated => damage == Some(TopicDamage::Recreated),
         // The leader commits an epoch of the source before its first batch, so it may have no lost record.
-        HaltReason::Diverged => damage == Some(Damage::LostRecords),
+        HaltReason::Diverged => damage == Some(TopicDamage::LostRecords),
         HaltReason::MissedCleanup => partition == COMPACTED,
         _ => false,
     };
@@ -364,7 +398,7 @@ fn halt_has_reason(model: &Model, partition: Partition, halt: HaltReason) -> Che
 }
 
 /// Invariant 9.
-fn catches_up_or_halts(run: &Run, site: &Site, partition: Partition) -> CheckResult {
+fn catches_up_or_halts(run: &MirrorRun, site: &Site, partition: Partition) -> CheckResult {
     let state = site.mirror(partition).expect("it is a mirror");
     let source = run.site(site.id.other());
     let is_right = match state.halt {
@@ -397,7 +431,7 @@ fn is_wrong(model: &Model, log: &Log) -> bool {
 }
 
 /// Invariant 9. Losses at the source and records after a cut are the planted differences.
-async fn verify_is_right(run: &Run, partition: Partition) -> CheckResult {
+async fn verify_is_right(run: &MirrorRun, partition: Partition) -> CheckResult {
     // An abandoned transaction can still end. Then the comparison is repeated.
     loop {
         let Some((theirs, own)) = run.east.log(partition).zip(run.west.log(partition)) else {

@@ -8,45 +8,23 @@ use varve_metadata::MetadataImage;
 use varve_mirror::{Promote, fail_over};
 use varve_test::invariants::CheckResult;
 
-use super::faults::repair_machines;
 use super::invariants;
-use super::model::{
-    COMPACTED, Damage, FRAGILE, INPUT, OUTPUT, PARTITIONS, Partition, SiteId, TOPICS, Write,
-};
+use super::model::{COMPACTED, FRAGILE, INPUT, OUTPUT, PARTITIONS, Partition, TOPICS, Write};
 use super::site::{OTHER, Site};
-use super::{Run, SECOND, retry, until};
+use super::{MirrorRun, SECOND, retry, until};
+use crate::profile::{Ending, SiteId, TopicDamage};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
-    /// The mirrors keep following.
-    None,
-    Promote,
-    /// `promote --no-fence`, after the producers have stopped. Then one of them writes again.
-    PromoteUnfenced,
-    /// `promote --reverse`, and then the same at east.
-    Reverse,
-    /// East loses its power, or stays. Then it follows west.
-    Failover,
-}
-
-impl Ending {
-    pub(super) const ALL: [Self; 8] = {
-        use Ending::*;
-        [None, Promote, PromoteUnfenced, Reverse, Reverse, Failover, Failover, Failover]
-    };
-}
-
-impl Run {
+impl MirrorRun {
     pub(super) async fn start_mirrors(&self) {
         self.pause(0..=3_000).await;
         order(&self.west, &request(MirrorAction::Start, &TOPICS)).await;
     }
 
     /// Makes west writable.
-    pub(super) async fn take_over(&self, ending: Ending) -> CheckResult {
-        self.model.borrow_mut().is_fenced = matches!(ending, Ending::Promote | Ending::Reverse);
+    pub(super) async fn take_over(&self) -> CheckResult {
+        let ending = self.plan.ending;
         match ending {
-            Ending::None => Ok(()),
+            Ending::None | Ending::HostileSource => Ok(()),
             Ending::Failover => self.fail_over().await,
             Ending::PromoteUnfenced => {
                 self.model.borrow_mut().has_east_stopped_writing = true;
@@ -56,7 +34,8 @@ impl Run {
         }
     }
 
-    pub(super) async fn go_back(&self, ending: Ending) -> CheckResult {
+    pub(super) async fn go_back(&self) -> CheckResult {
+        let ending = self.plan.ending;
         self.pause(0..=3_000).await;
         match ending {
             Ending::Reverse => self.promote(&self.east, ending).await?,
@@ -71,10 +50,22 @@ impl Run {
                     self.promote(&self.east, Ending::Reverse).await?;
                 }
             }
-            Ending::None | Ending::Promote => {}
+            Ending::None | Ending::Promote | Ending::HostileSource => {}
         }
         self.pause(0..=1_000).await;
         Ok(())
+    }
+
+    /// `varve cluster backup now`, whether it succeeds or not.
+    pub(super) async fn make_backups(&self) {
+        if !self.backs_up {
+            return;
+        }
+        loop {
+            self.pause(0..=8_000).await;
+            let result = self.site(self.plan.own_site).admin().back_up(2 * SECOND).await;
+            tracing::info!(result = ?result.map(|backup| backup.number), "RUN has tried to back up");
+        }
     }
 
     /// Leaves out the topics that have halted.
@@ -121,18 +112,16 @@ impl Run {
     }
 
     async fn fail_over(&self) -> CheckResult {
-        if self.one_in(3) {
+        if self.plan.delays_output {
             // The output stays behind for longer than a round of offsets takes.
             order(&self.west, &output_rate(1)).await;
             self.pause(0..=3_000).await;
             self.trim().await;
             self.pause(5_000..=8_000).await;
         }
-        let _exclusive = self.east.machines.lock().await;
         if self.one_in(2) {
             tracing::info!("RUN loses east");
-            let east = &self.east.cluster;
-            east.brokers().into_iter().for_each(|broker| east.power_cut(broker));
+            self.east.cut_power(self.draw_time(1_000..=6_000)).await;
         }
         self.model.borrow_mut().has_failed_over = true;
         let command = async || {
@@ -142,22 +131,24 @@ impl Run {
         };
         self.command("fail over", command).await;
         self.wait_for_cuts(&self.west).await;
-        repair_machines(&self.east);
         invariants::passed_input_has_output(self).await?;
         invariants::trimmed_input_has_output(self).await
     }
 
     /// East has renamed its topics on return.
     async fn resync(&self) {
-        let is_deleted =
-            matches!(self.model.borrow().damage, Some(Damage::Deleted | Damage::Recreated));
+        let is_deleted = matches!(
+            self.model.borrow().damage,
+            Some(TopicDamage::Deleted | TopicDamage::Recreated)
+        );
         let topics = TOPICS.into_iter().filter(|topic| !is_deleted || *topic != FRAGILE.0);
         order(&self.east, &request(MirrorAction::Resync, &Vec::from_iter(topics))).await;
         // Until then, a leader of the former topic can acknowledge records.
-        let _exclusive = self.east.machines.lock().await;
         let is_renamed =
             |image: &MetadataImage| image.topic(INPUT.0).is_some_and(|topic| topic.is_mirror());
-        until(|| self.east.cluster.has_applied(is_renamed)).await;
+        let east = &self.east.cluster;
+        until(|| east.has_applied(is_renamed) && east.simulation().stalled_links().is_empty())
+            .await;
         // The new mirror has the options of the old one.
         order(&self.east, &output_rate(0)).await;
         let mut model = self.model.borrow_mut();
