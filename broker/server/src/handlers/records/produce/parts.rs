@@ -17,11 +17,12 @@ use varve_protocol::quota::QuotaKey;
 use varve_protocol::records::{BatchError, BatchSplitter, SplitLimits};
 use varve_runtime::spawn;
 
-use super::{
-    DECOMPRESSED_BYTES_MAX, Effort, FREE_BYTES, ProduceValidator, StartedProduce, Target,
-    TargetState, broker_expansion_limit, charge_time, shared_limits, start, start_slowly,
-    warn_of_limit,
+use super::response::{StartedProduce, Target, TargetState, warn_of_limit};
+use super::validation::{
+    DECOMPRESSED_BYTES_MAX, Effort, FREE_BYTES, ProduceValidator, broker_expansion_limit,
+    shared_limits,
 };
+use super::{charge_time, start, start_slowly};
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
 use crate::handlers::records::relay::RelayedProduce;
