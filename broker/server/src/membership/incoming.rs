@@ -1,16 +1,30 @@
 //! A request from another broker, and the possible responses.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use varve_net::listener::{Handled, Response};
-use varve_net::peers::PeerIdentity;
+use varve_net::peers::{PeerHost, PeerIdentity};
+use varve_partition::shard::Partitions;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_protocol::wire::{EncodedFrame, Message, Reader, Request, encode_response};
 use varve_runtime::spawn;
 
+use crate::broker::Broker;
+
 /// How long a request waits for a broker that is still starting.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Parts of the broker that exist only once it has started.
+#[derive(Clone, Debug)]
+pub(crate) struct StartedParts {
+    pub(crate) partitions: watch::Receiver<Option<Partitions>>,
+    /// The whole broker.
+    pub(crate) broker: watch::Receiver<Option<Arc<Broker>>>,
+}
 
 /// A request whose body is still to be read.
 pub(crate) struct IncomingRequest {
@@ -65,4 +79,17 @@ pub(crate) fn check_sender(peer: PeerIdentity, named: i32) -> Result<(), String>
         return Ok(());
     }
     Err(format!("broker {} sent a request in the name of broker {named}", peer.broker))
+}
+
+/// Checks the epoch that a broker reports for its registration.
+pub(crate) fn check_epoch(
+    host: &dyn PeerHost,
+    broker: BrokerId,
+    epoch: Option<BrokerEpoch>,
+) -> ErrorCode {
+    match host.image().broker(broker) {
+        Some(registered) if Some(registered.epoch) == epoch => ErrorCode::None,
+        Some(_) => ErrorCode::StaleBrokerEpoch,
+        None => ErrorCode::BrokerIdNotRegistered,
+    }
 }

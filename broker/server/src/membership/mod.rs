@@ -4,9 +4,9 @@
 //! - `member`: starts and stops all of this. `join`: registers this broker, with a
 //!   request of `registration`. `heartbeats`: sends heartbeats. `sampling`: measures what they
 //!   report. `host`: events from connections to other brokers.
-//! - `service`: handles the requests on the internal listener; `incoming`: such a request. `decide`: how the
-//!   controller responds to brokers. `transaction_requests`: the requests between leaders and
-//!   coordinators.
+//! - `service`: serves the internal listener. `session`: one of its connections. `handshake`: its
+//!   first request. `incoming`: any request. The modules `*_requests` handle one subject each.
+//! - `decide`: how the controller responds to brokers.
 //! - `controller`: sends the requests of partition leaders to the controller.
 //!
 //! | task | what it does | ends |
@@ -18,16 +18,22 @@
 //! | in-sync sets | sends the leaders' ISR proposals to the controller | with the runtime |
 
 mod controller;
-pub(crate) mod decide;
+mod controller_requests;
+mod decide;
+mod forwarded_requests;
+mod handshake;
 mod heartbeats;
 mod host;
 mod incoming;
 mod join;
 mod log_sizes;
 mod member;
+mod offset_requests;
 mod registration;
+mod replica_requests;
 mod sampling;
-pub(crate) mod service;
+mod service;
+mod session;
 mod share_requests;
 #[cfg(test)]
 mod tests;

@@ -23,7 +23,8 @@ use varve_runtime::memory::{Memory, MemoryBudget};
 use varve_runtime::metrics::{Counter, Metrics};
 use varve_runtime::spawn;
 
-use crate::membership::service::{InternalService, StartedParts};
+use crate::membership::incoming::StartedParts;
+use crate::membership::service::InternalService;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
