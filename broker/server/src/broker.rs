@@ -1,5 +1,12 @@
 //! The state that the request handlers of a broker share.
 
+pub(crate) mod connections;
+pub(crate) mod health_samples;
+pub(crate) mod history;
+pub(crate) mod relay_links;
+pub(crate) mod response_cache;
+mod volume_load;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,11 +48,11 @@ use varve_runtime::{Executor, clock};
 use varve_security::Security;
 use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
-use crate::connections::{ClosedConnection, Connections};
-use crate::health_samples::HealthSamples;
-use crate::history::History;
-use crate::relay_links::Relays;
-use crate::response_cache::ResponseCache;
+use self::connections::{ClosedConnection, Connections};
+use self::health_samples::HealthSamples;
+use self::history::History;
+use self::relay_links::Relays;
+use self::response_cache::ResponseCache;
 
 /// A broker without a lease for this long has lost its controller. An election takes less time.
 const LEASE_LAPSE_MS_MAX: i64 = 2_500;

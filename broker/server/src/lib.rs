@@ -1,6 +1,8 @@
 //! The varve broker, as a library. The crate `varve-cli` contains the program that runs it.
 //!
-//! It connects the crates `cluster`, `security`, `groups` and `jobs`. Each module uses only those below it:
+//! It connects the crates `cluster`, `security`, `groups` and `jobs`.
+//!
+//! Each module uses only those below it:
 //!
 //! ```text
 //! lifecycle       starts and stops everything
@@ -9,29 +11,22 @@
 //! http            probes, metrics, and the users of the console
 //! handlers        the requests of clients
 //! broker          the state that the handlers share
+//! ports           binds the sockets for clients and for brokers
+//! start_error     why a broker cannot start
 //! ```
 #![forbid(unsafe_code)]
 
 pub mod broker;
-mod connections;
 mod handlers;
-mod health_samples;
-mod history;
 pub mod http;
 pub mod lifecycle;
 mod membership;
-mod pattern;
 mod ports;
-mod re2;
 pub mod recovery;
-mod relay_links;
-mod response_cache;
-mod secrets;
 pub mod start_error;
-mod volume_load;
 
 pub use handlers::permissions_table;
-pub use secrets::check_files;
+pub use lifecycle::check_files;
 pub use varve_jobs::{JobFaults, activities as job_activities};
 pub use varve_net::listener::certificate_hosts;
 

@@ -4,6 +4,8 @@
 //! its own directory. The broker with the newest metadata becomes the only voter. If none has
 //! any, the labels of the logs take its place.
 
+pub(crate) mod label_file;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -23,7 +25,7 @@ use varve_replication::LogEnd;
 use varve_replication::quorum::{Membership, Persist, QuorumSnapshot, RecoveredQuorum};
 use varve_storage::{CheckProgress, Disk, check};
 
-use crate::lifecycle::labels::{load_label, save_label};
+use self::label_file::{load_label, save_label};
 
 /// The first bytes of a scan in a file.
 const SCAN_MAGIC: &[u8] = b"VRVSCAN0";

@@ -18,7 +18,7 @@ use varve_security::{CONSOLE_LISTENER, Denial, Gate, SHORT_THROTTLE_MAX};
 
 use super::quota_wait::QUOTA_CREDIT;
 use crate::broker::Broker;
-use crate::connections::ClientConnection;
+use crate::broker::connections::ClientConnection;
 
 /// How often a long poll that holds memory checks whether other requests need it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);

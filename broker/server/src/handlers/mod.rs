@@ -12,6 +12,7 @@ mod groups;
 mod handler;
 mod leader_wait;
 mod message;
+mod pattern;
 mod permissions;
 mod quota_wait;
 pub(crate) mod records;

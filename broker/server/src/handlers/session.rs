@@ -19,7 +19,7 @@ use varve_security::{Login, SaslReply, Security};
 use super::leader_wait::Repetitions;
 use super::quota_wait::{QuotaWait, WaitingRequest, quota_of};
 use super::records::relay::Routes;
-use crate::connections::ClientConnection;
+use crate::broker::connections::ClientConnection;
 
 #[derive(Debug)]
 pub(crate) struct Session {

@@ -17,7 +17,7 @@ use varve_security::incidents::INCIDENTS_MAX;
 use varve_storage::{Disk, VolumeTraffic};
 
 use crate::broker::Broker;
-use crate::history::{LagRow, NameHash, Traffic};
+use crate::broker::history::{LagRow, NameHash, Traffic};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Each further such number of committed offsets adds an interval, which limits the processor time.

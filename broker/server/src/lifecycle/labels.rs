@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_controller::plan::Label;
-use varve_protocol::codec::{Message, Reader, Writer};
 use varve_protocol::vocabulary::{LeaderEpoch, TopicId, TopicIdPartition};
 use varve_runtime::{clock, spawn};
-use varve_storage::{Disk, read_label, write_label};
+use varve_storage::Disk;
 
 use crate::broker::Broker;
+use crate::recovery::label_file::{load_label, save_label};
 
 /// The pause after a pass, in which further changes collect.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -94,17 +94,6 @@ fn store(disk: &impl Disk, name: &TopicIdPartition, label: &Label, metadata_inde
     let found = load_label(disk, name).filter(|found| found.metadata_index <= metadata_index);
     found.is_some_and(|found| Label { metadata_index: 0, ..found } == *label)
         || save_label(disk, name, &Label { metadata_index, ..label.clone() })
-}
-
-/// Returns whether it has succeeded.
-pub(crate) fn save_label(disk: &impl Disk, name: &TopicIdPartition, label: &Label) -> bool {
-    let mut writer = Writer::new();
-    label.encode(&mut writer, 0).is_ok() && write_label(disk, name, &writer.into_bytes()).is_ok()
-}
-
-pub(crate) fn load_label(disk: &impl Disk, name: &TopicIdPartition) -> Option<Label> {
-    let label = Label::decode(&mut Reader::new(read_label(disk, name)?), 0).ok()?;
-    (label.topic_id == name.topic_id).then_some(label)
 }
 
 #[cfg(test)]

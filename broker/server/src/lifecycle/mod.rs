@@ -8,6 +8,7 @@
 //! - `space`: watches the free disk space. `signals`: handles SIGTERM and SIGINT. `observer`: the
 //!   data for the HTTP port.
 //! - `set_aside`: watches the data that is set aside. `conditions`: what an operator should see.
+//! - `secrets`: reads certificates, keys and passwords.
 //! - `read_retries`: repeats failed reads until they succeed.
 
 mod activity;
@@ -17,12 +18,13 @@ mod conditions;
 mod decommission;
 mod disk_probe;
 mod first_admin;
-pub(crate) mod labels;
+mod labels;
 mod observer;
 mod page_cache;
 mod process;
 mod read_retries;
 mod scrub;
+mod secrets;
 mod serving;
 mod set_aside;
 mod signals;
@@ -30,4 +32,5 @@ mod space;
 mod start;
 
 pub use process::{RunningBroker, start};
+pub use secrets::check_files;
 pub use start::{Launched, ServingEnded, Setup, launch};

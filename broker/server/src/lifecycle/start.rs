@@ -61,17 +61,17 @@ use super::disk_probe::probe_disk;
 use super::first_admin::ensure_administrator;
 use super::observer::BrokerMonitor;
 use super::page_cache;
+use super::secrets::Secrets;
 use super::serving::Serving;
 use crate::broker::Broker;
-use crate::connections::Connections;
+use crate::broker::connections::Connections;
+use crate::broker::history::History;
+use crate::broker::relay_links::Relays;
+use crate::broker::response_cache::ResponseCache;
 use crate::handlers::ClientService;
-use crate::history::History;
 use crate::http::{Hosts, MonitoredBroker, PortOptions};
 use crate::membership::{Membership, PeersTransport};
 use crate::ports::{ClientPort, InternalPort};
-use crate::relay_links::Relays;
-use crate::response_cache::ResponseCache;
-use crate::secrets::Secrets;
 use crate::start_error::{JoinError, StartError};
 
 /// Segments, the indexes of active ones and those of closed ones each get this fraction of the memory.

@@ -12,7 +12,7 @@ use varve_runtime::{clock, with_environment};
 use varve_storage::Disk;
 
 use crate::broker::Broker;
-use crate::health_samples::SAMPLE_INTERVAL;
+use crate::broker::health_samples::SAMPLE_INTERVAL;
 
 /// A round trip that takes longer does not count as the distance of a broker.
 const DISTANCE_MAX: Duration = Duration::from_millis(400);

@@ -10,8 +10,8 @@ use varve_protocol::messages::{DescribeActivityRequest, DescribeActivityResponse
 use varve_runtime::{clock, spawn};
 
 use crate::broker::Broker;
+use crate::broker::history::NameHash;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::history::NameHash;
 
 const FOLLOWERS_MAX: usize = 1_000;
 

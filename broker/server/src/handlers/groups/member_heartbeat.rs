@@ -18,8 +18,8 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
 use varve_runtime::spawn;
 
 use crate::broker::Broker;
+use crate::handlers::pattern::PatternTurn;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::pattern::PatternTurn;
 
 impl Handler for ConsumerGroupHeartbeatRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;

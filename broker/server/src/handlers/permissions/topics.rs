@@ -13,8 +13,8 @@ use varve_protocol::vocabulary::TopicId;
 use varve_security::{Denial, Gate};
 
 use super::verdict::{Permissions, Verdict, take_denied, unchecked_requests};
+use crate::broker::response_cache::EncodedResponse;
 use crate::handlers::context::RequestContext;
-use crate::response_cache::EncodedResponse;
 
 unchecked_requests! {
     ProduceRequest: "Write Topic. Write TransactionalId if a batch is transactional. ClusterAction Cluster for internal topics";

@@ -35,8 +35,8 @@ use varve_sabotage::{self as sabotage, Sabotage};
 
 use super::produce::{self, StartedProduce, parts};
 use crate::broker::Broker;
+use crate::broker::relay_links::{RelayLinks, SentRequest};
 use crate::handlers::RequestContext;
-use crate::relay_links::{RelayLinks, SentRequest};
 
 /// The newest version of Produce that KafkaJS uses. Clients with a newer one find the leader themselves.
 const VERSION_MAX: i16 = 7;

@@ -20,10 +20,10 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicId};
 use varve_security::Gate;
 
 use crate::broker::Broker;
+use crate::broker::response_cache::{EncodedResponse, ResponseCache, encode};
 use crate::handlers::leader_wait::{ping_leaders, wait_for_new_leader};
 use crate::handlers::repeats::retain_first;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::response_cache::{EncodedResponse, ResponseCache, encode};
 
 impl Handler<EncodedResponse> for MetadataRequest {
     const HANDLED_BY: HandledBy = HandledBy::AnyBroker;

@@ -20,8 +20,8 @@ use varve_protocol::wire::decode_body;
 use varve_security::Gate;
 
 use super::{create_partitions, create_topics, delete_topics, metadata};
+use crate::broker::response_cache::ResponseCache;
 use crate::handlers::RequestContext;
-use crate::response_cache::ResponseCache;
 
 fn creatable(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableTopic {
     let name = name.to_owned();
@@ -361,7 +361,7 @@ async fn respond(
     version: i16,
     request: MetadataRequest,
 ) -> MetadataResponse {
-    let cache = crate::response_cache::ResponseCache::default();
+    let cache = crate::broker::response_cache::ResponseCache::default();
     let response =
         metadata::respond_cached(metadata, &cache, &context(metadata, version), request).await;
     varve_protocol::wire::decode_body(response.body, version).unwrap()

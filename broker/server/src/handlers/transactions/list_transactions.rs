@@ -12,8 +12,8 @@ use varve_protocol::messages::list_transactions::{
 use varve_protocol::vocabulary::TimestampMs;
 
 use crate::broker::Broker;
+use crate::handlers::pattern::PatternTurn;
 use crate::handlers::{HandledBy, Handler, RequestContext};
-use crate::pattern::PatternTurn;
 
 /// A state of Kafka that varve does not use. Clients can filter by it.
 const PREPARE_EPOCH_FENCE: &str = "PrepareEpochFence";

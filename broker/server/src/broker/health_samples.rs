@@ -9,7 +9,7 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::Throttling;
 use varve_runtime::vitals::FinishedSyncs;
 
-use crate::volume_load::VolumeLoad;
+use super::volume_load::VolumeLoad;
 
 /// The interval between two samples.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);

@@ -20,13 +20,13 @@ const CACHE_BYTES_MAX: usize = 32 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct EncodedResponse {
     /// The first error code of a topic; 0 if there is none.
-    pub(super) error_code: i16,
-    pub(super) body: Bytes,
+    pub(crate) error_code: i16,
+    pub(crate) body: Bytes,
     throttle_time_ms: i32,
 }
 
 impl EncodedResponse {
-    pub(super) fn new(response: &MetadataResponse, version: i16) -> Self {
+    pub(crate) fn new(response: &MetadataResponse, version: i16) -> Self {
         let mut error_codes = response.topics.iter().map(|topic| topic.error_code);
         let error_code = error_codes.find(|code| *code != 0).unwrap_or(0);
         Self { error_code, body: encode(response, version), throttle_time_ms: 0 }
@@ -34,7 +34,7 @@ impl EncodedResponse {
 }
 
 /// Encodes a request that was decoded from this version, or the response to it.
-pub(super) fn encode<M: Message>(message: &M, version: i16) -> Bytes {
+pub(crate) fn encode<M: Message>(message: &M, version: i16) -> Bytes {
     let mut writer = Writer::new();
     Message::encode(message, &mut writer, version).expect("the version and the strings are valid");
     writer.into_bytes()
@@ -67,7 +67,7 @@ impl Message for EncodedResponse {
 
 /// What a response depends on, besides the image: the version, the encoded request, and the encoded
 /// response without topics.
-pub(super) type ResponseKey = (i16, Bytes, Bytes);
+pub(crate) type ResponseKey = (i16, Bytes, Bytes);
 
 /// The responses that belong to one image.
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ struct Entries {
 
 impl ResponseCache {
     /// Returns the cached response. If there is none, caches the result of `describe`.
-    pub(super) fn get_or_insert_with(
+    pub(crate) fn get_or_insert_with(
         &self,
         image: &Arc<MetadataImage>,
         key: ResponseKey,
@@ -108,7 +108,7 @@ impl ResponseCache {
     }
 
     /// Removes the responses if they belong to another image.
-    pub(super) fn remove_outdated(&self, image: &Arc<MetadataImage>) {
+    pub(crate) fn remove_outdated(&self, image: &Arc<MetadataImage>) {
         self.entries.lock().of_image(image);
     }
 }

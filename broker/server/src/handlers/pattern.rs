@@ -4,6 +4,8 @@
 //! written out. A full DFA can be exponentially larger, so the matcher computes only the states that
 //! the names reach, and keeps them in a cache of fixed size.
 
+mod re2;
+
 use std::time::Duration;
 
 use regex_automata::hybrid::dfa::{Cache, DFA};
@@ -19,7 +21,6 @@ use varve_runtime::{clock, spawn};
 
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
-use crate::re2;
 
 /// About four states for each byte of the longest text.
 const NFA_BYTES_MAX: usize = 4 << 20;
