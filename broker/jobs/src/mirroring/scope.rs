@@ -22,7 +22,6 @@ use varve_runtime::vitals::Vitals;
 use varve_security::Security;
 
 use super::sources::Sources;
-use super::sync::SyncStatus;
 use crate::remote::RemoteStorage;
 use crate::runner::{Runner, Scope};
 
@@ -70,6 +69,29 @@ pub(super) struct Status {
     pub(super) failure: Option<(MonotonicMs, Text)>,
     /// The same for the verification.
     pub(super) unchecked: Option<(MonotonicMs, Text)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SyncStatus {
+    /// When the last complete round of offsets began. `None` if no mirror follows.
+    pub(super) offsets_read_at: Option<MonotonicMs>,
+    /// For each activity: the time of its first failed attempt, and the last cause.
+    pub(super) failures: BTreeMap<&'static str, Option<(MonotonicMs, Text)>>,
+    pub(super) conflicts: Vec<String>,
+}
+
+impl SyncStatus {
+    fn progress(&self, now: MonotonicMs) -> SyncProgress {
+        let failure = |(since, text): &(MonotonicMs, Text)| MirrorFailure {
+            age_ms: now - *since,
+            text: text.clone(),
+        };
+        SyncProgress {
+            offsets_age_ms: self.offsets_read_at.map_or(0, |at| now - at),
+            failures: self.failures.values().flatten().map(failure).collect(),
+            conflicts: self.conflicts.clone(),
+        }
+    }
 }
 
 /// Updates a field of [`Status`] after an attempt to do `activity`.

@@ -2,25 +2,20 @@
 //!
 //! Offsets have their own job, because a round of it can wait for a long time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use varve_controller::MirrorError;
 use varve_mirror::Failure;
 use varve_protocol::backoff::Backoff;
-use varve_protocol::codec::Text;
 use varve_protocol::messages::ManageMirrorsRequest;
-use varve_protocol::messages::describe_mirrors::{MirrorFailure, SyncProgress};
 use varve_protocol::messages::manage_mirrors::MirrorFinding;
-use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
 
 use super::acls::copy_acls;
 use super::offsets::{OffsetRound, Scope};
-use super::scope::Following;
-use super::scope::Mirroring;
-use super::scope::note_result;
+use super::scope::{Following, Mirroring, SyncStatus, note_result};
 use super::settings::{SettingsRound, copy_settings};
 use super::starts::{apply_rules, finding};
 use super::strays::Watch;
@@ -37,29 +32,6 @@ const LISTED_GROUPS_MAX: usize = 20;
 const COPY_OFFSETS: &str = "copy the offsets of groups";
 const COPY_SETTINGS: &str = "copy the settings";
 const COPY_ACLS: &str = "copy the ACLs";
-
-#[derive(Debug, Default)]
-pub(super) struct SyncStatus {
-    /// When the last complete round of offsets began. `None` if no mirror follows.
-    offsets_read_at: Option<MonotonicMs>,
-    /// For each activity: the time of its first failed attempt, and the last cause.
-    failures: BTreeMap<&'static str, Option<(MonotonicMs, Text)>>,
-    conflicts: Vec<String>,
-}
-
-impl SyncStatus {
-    pub(super) fn progress(&self, now: MonotonicMs) -> SyncProgress {
-        let failure = |(since, text): &(MonotonicMs, Text)| MirrorFailure {
-            age_ms: now - *since,
-            text: text.clone(),
-        };
-        SyncProgress {
-            offsets_age_ms: self.offsets_read_at.map_or(0, |at| now - at),
-            failures: self.failures.values().flatten().map(failure).collect(),
-            conflicts: self.conflicts.clone(),
-        }
-    }
-}
 
 /// The broker has a status for the source while this job exists.
 pub(crate) struct CopyOffsets {

@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use varve_budget::Owner;
 use varve_cluster::metadata_log::MetadataHandle;
@@ -22,7 +21,6 @@ use varve_coordinator::{LogRecord, owner_header};
 use varve_groups::coordinator::LoadedLog;
 use varve_metadata::CONSUMER_OFFSETS;
 use varve_metadata::record::BucketRecord;
-use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchBuilder, Batches, Compression, NewRecord};
 use varve_protocol::vocabulary::{Offset, TimestampMs};
@@ -36,9 +34,6 @@ use crate::remote::Tier;
 const PARTITIONS_MAX: usize = 4;
 /// A batch ends after this many bytes, or those of a block.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-
-/// A restore whose result several requests share.
-pub(super) type Restoring = Shared<BoxFuture<'static, Result<(), (ErrorCode, String)>>>;
 
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreOptions {

@@ -17,8 +17,7 @@ use varve_storage::AnyDisk;
 use varve_tier::backups::OwnerError;
 use varve_tier::schedule::{Facts, Schedule};
 
-use super::restore::Restoring;
-use super::topic_restore::TopicRestores;
+use super::restore_state::{Restoring, TopicRestores};
 use super::turns::UploadTurns;
 use crate::cleanup::Cleanup;
 use crate::remote::{RemoteStorage, Tier};

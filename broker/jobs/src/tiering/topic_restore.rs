@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use parking_lot::Mutex;
 use varve_cluster::metadata_log::MetadataHandle;
 use varve_controller::{ChangeError, RestoreTopic, select_topic};
 use varve_metadata::topic_config::topic_config;
@@ -21,7 +20,7 @@ use varve_runtime::random;
 use varve_tier::RemotePartition;
 
 use super::error::BackupError;
-use super::restore::Restoring;
+use super::restore_state::{Attempt, TopicOrder};
 use super::scope::Tiering;
 use crate::remote::Tier;
 
@@ -30,42 +29,6 @@ const PARTITIONS_MAX: usize = 4;
 
 /// The settings that decide which records a topic keeps.
 const CLEANUP_SETTINGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
-
-/// Which topic is restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicOrder {
-    pub url: String,
-    /// Of the backup.
-    pub number: u64,
-    pub topic: String,
-    pub new_name: String,
-}
-
-/// The controller restores one topic at a time.
-#[derive(Debug, Default)]
-pub(crate) struct TopicRestores {
-    /// The last restore, until another one begins or a request has received its failure. Held for a copy.
-    last: Mutex<Option<Attempt>>,
-}
-
-#[derive(Clone, Debug)]
-struct Attempt {
-    order: TopicOrder,
-    id: TopicId,
-    result: Restoring,
-}
-
-impl TopicRestores {
-    pub(super) fn is_running(&self) -> bool {
-        self.last.lock().as_ref().is_some_and(Attempt::is_running)
-    }
-}
-
-impl Attempt {
-    fn is_running(&self) -> bool {
-        self.result.clone().now_or_never().is_none()
-    }
-}
 
 /// Fails unless the cluster can restore the topic from the backup with the image `source`. Changes nothing.
 pub async fn check_topic(
