@@ -88,7 +88,7 @@ mod tests {
     use varve_cluster::metadata_log::testing::with_topic;
 
     use super::*;
-    use crate::Security;
+    use crate::authority::Security;
 
     /// Regression: all addresses of a broker without logins were one tenant, which has no share.
     #[test]

@@ -324,7 +324,8 @@ impl Gate {
 impl Gate {
     /// The gate of a broker without authentication.
     pub fn open(metadata: &varve_cluster::metadata_log::MetadataHandle) -> Self {
-        let security = super::Security::new(Arc::default(), metadata.clone(), <_>::default(), 1);
+        let security =
+            super::authority::Security::new(Arc::default(), metadata.clone(), <_>::default(), 1);
         let caller = Caller::anonymous(&Arc::new(security), "kafka".into(), [127, 0, 0, 1].into());
         Self::new(Arc::new(caller), "test", "")
     }

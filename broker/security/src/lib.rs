@@ -1,12 +1,22 @@
 //! Who a client is, and what it may do.
 //!
-//! - `authority`: what all connections share. `auth_policy`: who is admitted.
-//! - `login`: the SASL states of one connection. `mechanism`: the steps of PLAIN, SCRAM and
-//!   OAUTHBEARER. `token`: verifies JWTs. `provider`: fetches their keys. `subject`: maps
-//!   certificates to users.
-//! - `caller`: who sends a request. `gate`: the checks of one request.
-//! - `quotas`: counts what clients use. `tenants`: the memory and the calls of each user.
-//! - `audit`: logins, denials and changes. `incidents`: the problems that clients have met.
+//! Each module uses only those below it:
+//!
+//! ```text
+//! login         the SASL states of one connection
+//! mechanism     the steps of PLAIN, SCRAM and OAUTHBEARER
+//! auth_policy   who is admitted
+//! gate          the checks of one request
+//! caller        who sends a request
+//! authority     what all connections share
+//! provider      fetches the keys of tokens
+//! token         verifies JWTs
+//! subject       maps certificates to users
+//! quotas        counts what clients use
+//! tenants       the memory and the calls of each user
+//! audit         logins, denials and changes
+//! incidents     the problems that clients have met
+//! ```
 #![forbid(unsafe_code)]
 
 mod audit;

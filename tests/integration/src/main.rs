@@ -15,6 +15,7 @@ mod files;
 mod forged;
 mod full_volume;
 mod kcat;
+mod layers;
 mod load;
 mod memory;
 mod metrics;
