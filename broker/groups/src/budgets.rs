@@ -15,14 +15,14 @@ pub struct StateBudgets {
     pub group_count: Budget,
     /// The bytes of transactional IDs, with their partitions.
     pub transactions: Budget,
-    pub transactional_id_count: Budget,
+    pub(crate) transactional_id_count: Budget,
     /// The bytes of the state of idempotent producers, in all logs.
     pub producers: Budget,
     /// The bytes of fetch sessions.
     pub fetch_sessions: Budget,
-    pub share_session_count: Budget,
+    pub(crate) share_session_count: Budget,
     /// The bytes of share sessions, and of the share partitions that they have started.
-    pub share_sessions: Budget,
+    pub(crate) share_sessions: Budget,
     /// The bytes of QUIC windows, and of the buffers into which TLS reads ahead.
     pub windows: Budget,
 }

@@ -227,7 +227,7 @@ impl MetadataHandle {
 
     /// Transfers the quorum's leadership to the live voter with the most of the log, if this broker
     /// is the leader.
-    pub fn resign_leadership(&self) {
+    pub(crate) fn resign_leadership(&self) {
         let _ = self.commands.try_send(Command::ResignLeadership);
     }
 

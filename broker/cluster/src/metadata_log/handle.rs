@@ -355,7 +355,7 @@ impl MetadataHandle {
     ///
     /// # Errors
     /// As [`Self::submit`].
-    pub async fn allocate_producer_ids(&self) -> Result<ProducerIdBlock, ChangeError> {
+    pub(crate) async fn allocate_producer_ids(&self) -> Result<ProducerIdBlock, ChangeError> {
         if let Some(gateway) = self.gateway() {
             return gateway.allocate_producer_ids().await;
         }

@@ -16,7 +16,7 @@ mod controller;
 mod event_log;
 mod exposition;
 mod gateway;
-pub mod handle;
+pub(crate) mod handle;
 mod hosted;
 mod node;
 mod observer;
@@ -29,7 +29,7 @@ mod quorum_metrics;
 mod reconcile;
 mod replica_changes;
 mod roles;
-pub mod start;
+pub(crate) mod start;
 pub mod store;
 mod writer;
 
@@ -47,12 +47,12 @@ pub use node::QuorumTransport;
 pub use observer::MetadataObserver;
 pub use producer_ids::ProducerIds;
 pub use publisher::{HostReady, MetadataPublisher};
-pub use reconcile::{ReconcileError, Reconciled, reconcile};
+pub use reconcile::{ReconcileError, Reconciled};
 pub use replica_changes::count_replica_changes;
 pub use start::endpoint;
-pub use start::{MetadataOptions, NoTransport, OpenedMetadata, StartedMetadata};
+pub use start::{MetadataOptions, OpenedMetadata, StartedMetadata};
 pub use store::{
     AppendError, LogOwner, METADATA_DIRECTORY, MetadataStore, OpenError, StoreOptions,
 };
 
-pub use writer::{MetadataWriter, QUORUM_TICK};
+pub use writer::MetadataWriter;

@@ -47,7 +47,7 @@ pub enum ReconcileError {
 ///
 /// # Errors
 /// [`ReconcileError`] when the metadata seems to be lost. Nothing has changed then.
-pub async fn reconcile(
+pub(crate) async fn reconcile(
     handle: &MetadataHandle,
     host: &dyn PartitionHost,
     removed: &BTreeSet<TopicIdPartition>,

@@ -2,7 +2,7 @@
 //!
 //! The order at a broker's start: [`OpenedMetadata::open`] replays the log; the broker opens its
 //! listeners; [`OpenedMetadata::start`] registers it, so that the image is complete; the shards
-//! recover their logs; [`super::reconcile()`] makes logs and image agree; then requests are served.
+//! recover their logs; `reconcile` makes logs and image agree; then requests are served.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -307,7 +307,7 @@ fn change_at_start<C: Change>(node: &mut Node, change: C) -> Result<C::Outcome, 
 
 /// The transport of a cluster with one broker, which sends no messages.
 #[derive(Debug)]
-pub struct NoTransport;
+pub(crate) struct NoTransport;
 
 impl QuorumTransport for NoTransport {
     fn send(&self, _: BrokerId, _: Vec<Bytes>) {}

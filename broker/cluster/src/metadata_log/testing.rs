@@ -21,8 +21,9 @@ use varve_replication::quorum::{
 };
 use varve_storage::LogConfig;
 
+use crate::metadata_log::start::NoTransport;
 use crate::metadata_log::store::{AppendError, QuorumLog, RecoveredMetadata};
-use crate::metadata_log::{MetadataHandle, MetadataOptions, NoTransport, OpenedMetadata};
+use crate::metadata_log::{MetadataHandle, MetadataOptions, OpenedMetadata};
 
 /// A log in memory. `fails` makes all later appends fail, and `is_full` rejects new entries.
 #[derive(Debug, Clone, Default)]
@@ -38,10 +39,10 @@ pub struct MemoryLogState {
     pub syncs: usize,
     pub fails: bool,
     /// Another part of the broker has found that the data directory has failed.
-    pub has_failed_directory: bool,
+    pub(crate) has_failed_directory: bool,
     pub is_full: bool,
     /// This number of writes fail for lack of space, although it was reserved.
-    pub full_writes: usize,
+    pub(crate) full_writes: usize,
 }
 
 impl MemoryLog {
@@ -109,7 +110,7 @@ pub struct MemoryHost {
     /// The logs that were reported as missing.
     pub missing: Mutex<Vec<TopicIdPartition>>,
     /// The most logs that were created or deleted by one call.
-    pub at_once_max: Mutex<usize>,
+    pub(crate) at_once_max: Mutex<usize>,
 }
 
 impl MemoryHost {

@@ -26,7 +26,7 @@ use super::pending_heartbeats::PendingHeartbeats;
 use super::queued_change::{QueuedChange, queued_by_controller};
 
 /// Between two ticks of the quorum's clock.
-pub const QUORUM_TICK: Duration = Duration::from_millis(50);
+pub(crate) const QUORUM_TICK: Duration = Duration::from_millis(50);
 /// Commands processed together.
 const BATCH_COMMANDS_MAX: usize = 256;
 /// A longer gap between two ticks means that the disk or the machine held the thread up.

@@ -24,4 +24,4 @@ mod write_rates;
 pub use load::LoadedLog;
 #[cfg(test)]
 pub(crate) use load::load;
-pub use varve_coordinator::{AppendId, Phase, StateMachine, TransactionMarker};
+pub use varve_coordinator::{Phase, StateMachine, TransactionMarker};

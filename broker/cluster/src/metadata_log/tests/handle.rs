@@ -13,8 +13,9 @@ use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_protocol::vocabulary::IncarnationId;
 
 use super::registration;
+use crate::metadata_log::reconcile::reconcile;
 use crate::metadata_log::testing::{MemoryHost, MemoryLog, with_metadata};
-use crate::metadata_log::{InternalTopic, MetadataHandle, ReconcileError, reconcile};
+use crate::metadata_log::{InternalTopic, MetadataHandle, ReconcileError};
 
 fn topic(name: &str, partitions: i32) -> NewTopic {
     NewTopic { partition_count: Some(partitions), ..NewTopic::named(name) }

@@ -417,7 +417,7 @@ impl GroupCoordinator {
     /// COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS and NOT_COORDINATOR: the caller must
     /// repeat the call, at the leader of the partition. INVALID_PRODUCER_EPOCH and
     /// TRANSACTION_COORDINATOR_FENCED for a late marker.
-    pub async fn complete_transaction(
+    pub(crate) async fn complete_transaction(
         &self,
         partition: i32,
         marker: TransactionMarker,
