@@ -104,7 +104,10 @@ struct Buckets {
 
 /// The bytes that may be sent now, if a burst has those of `burst_ms`. Negative after a large batch.
 fn room_in(bucket: &mut TokenBucket, rate: i64, burst_ms: i64, now: MonotonicMs) -> i64 {
+    let lost_rate = (bucket.rate_per_second() - rate as f64).max(0.0);
     bucket.take(0.0, rate as f64, now);
+    // What was sent within the former burst is no debt at a lower rate.
+    bucket.put_back(lost_rate * burst_ms as f64 / 1_000.0);
     bucket.room((rate.saturating_mul(burst_ms) / 1_000) as f64, now) as i64
 }
 
@@ -255,6 +258,15 @@ mod tests {
         assert_eq!(paced.room(&TIP, || 7_000, || MonotonicMs(100_000)), Some(7_000));
         let off = config(ConfigTarget::Cluster, MOVE_THROTTLE_ENABLE, "false");
         assert_eq!(room(&limits(&image(&[begin.into(), off])), 100_000), None);
+    }
+
+    #[test]
+    fn a_lower_rate_applies_without_a_pause() {
+        let mut bucket = TokenBucket::default();
+        let burst = room_in(&mut bucket, 100_000, 1_000, MonotonicMs(0));
+        bucket.take_more(burst as f64);
+        assert_eq!(room_in(&mut bucket, 1_000, 1_000, MonotonicMs(0)), 0);
+        assert_eq!(room_in(&mut bucket, 1_000, 1_000, MonotonicMs(500)), 500);
     }
 
     /// Regression: the second check before a read cut the room down to one burst.
