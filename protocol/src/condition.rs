@@ -233,7 +233,9 @@ impl Condition {
                 let error = Text::new("the error concerns a topic that you may not describe");
                 Some(Self::FailedJob { activity: activity.clone(), error, is_fault })
             }
-            Self::MirrorHalted { .. } => Some(Self::HiddenMirrorHalted),
+            Self::MirrorHalted { reason, .. } => {
+                reason.is_problem().then_some(Self::HiddenMirrorHalted)
+            }
             Self::BucketDamage { .. } => Some(Self::HiddenBucketDamage),
             Self::UnavailablePartitions { fault, .. } => {
                 Some(Self::HiddenUnavailablePartitions { fault })
@@ -430,7 +432,7 @@ impl fmt::Display for Condition {
                 budget_bytes.div_ceil(1 << 20),
                 bytes_max >> 20
             ),
-            Self::Other => f.write_str("has a condition that only a newer release can print"),
+            Self::Other => f.write_str("has a condition that only its own release can print"),
         }
     }
 }

@@ -184,6 +184,12 @@ impl MirrorSource {
 }
 
 impl HaltReason {
+    /// Whether the source has records that the mirror should copy.
+    #[must_use]
+    pub fn is_problem(self) -> bool {
+        !matches!(self, Self::Paused | Self::TopicDeleted)
+    }
+
     /// What an operator can do.
     #[must_use]
     pub fn remedy(self) -> &'static str {

@@ -457,14 +457,21 @@ impl ClusterOverview {
     }
 
     /// The partitions whose settings ask for more replicas than they have, or for more racks than
-    /// the cluster has.
+    /// the cluster has or their user has chosen.
     fn with_unattainable_minimum(&self) -> impl Iterator<Item = &PartitionOverview> {
         let racks: BTreeSet<_> = self.brokers.iter().map(|broker| &broker.rack).collect();
         let rack_count = racks.len();
+        let serving = self.brokers.iter().filter(|broker| broker.intent == BrokerIntent::Serve);
+        let serving_count = self.rack_count(&Vec::from_iter(serving.map(|broker| broker.id)));
         self.in_state(PartitionState::UnderMinIsr).filter(move |partition| {
             let replica_count = partition.replicas.len().saturating_sub(partition.adding.len());
+            // A drain also moves pinned replicas, and can leave too few racks.
+            let is_pinned_closely = partition.is_pinned
+                && partition.min_insync_domains <= serving_count
+                && partition.min_insync_domains > self.rack_count(&partition.replicas);
             partition.leader.is_some()
-                && (partition.min_insync_replicas > replica_count
+                && (is_pinned_closely
+                    || partition.min_insync_replicas > replica_count
                     || partition.min_insync_domains > replica_count.min(rack_count))
         })
     }
@@ -774,6 +781,20 @@ mod tests {
         assert!(
             overview.health().warnings[0].to_string().starts_with("2 of 3 voters are in rack r1")
         );
+    }
+
+    #[test]
+    fn replicas_that_are_pinned_to_too_few_racks_are_only_a_warning_unless_a_rack_is_drained() {
+        let ClusterOverview { controller, mut brokers, voters, mut partitions } =
+            overview(&[(&[1, 2], &[1, 2], Some(1), 2)]);
+        brokers[1].rack = Some("r1".to_owned());
+        partitions[0].min_insync_domains = 2;
+        let mut overview = ClusterOverview::new(controller, brokers, voters, partitions);
+        assert!(!overview.health().is_healthy());
+        overview.partitions[0].is_pinned = true;
+        assert!(overview.health().is_healthy());
+        overview.brokers[2].intent = BrokerIntent::Drain;
+        assert!(!overview.health().is_healthy());
     }
 
     #[test]

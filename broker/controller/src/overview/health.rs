@@ -76,9 +76,10 @@ impl Problem {
             | Condition::FailedPartitionJob { ref activity, is_fault, .. } => {
                 is_fault.then(|| Self::FailedJob { activity: activity.clone(), broker })
             }
-            Condition::MirrorHalted { .. } | Condition::HiddenMirrorHalted => {
-                Some(Self::HaltedMirror)
+            Condition::MirrorHalted { reason, .. } => {
+                reason.is_problem().then_some(Self::HaltedMirror)
             }
+            Condition::HiddenMirrorHalted => Some(Self::HaltedMirror),
             Condition::BucketUnusable { .. } => Some(Self::UnusableBucket),
             Condition::BucketDamage { .. } | Condition::HiddenBucketDamage => {
                 Some(Self::DamagedBucket)

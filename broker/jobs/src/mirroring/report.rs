@@ -31,12 +31,13 @@ impl Mirroring {
         }
         let image = self.metadata.image();
         let mut conditions = Vec::new();
-        let mut halted = image.topics().filter(|topic| topic.is_mirror()).filter_map(|topic| {
+        let halted = image.topics().filter(|topic| topic.is_mirror()).filter_map(|topic| {
             let mut reasons = topic.mirror_states().filter_map(|(_, state)| state.halt);
             Some((topic.name.to_string(), reasons.find(|reason| *reason != HaltReason::Paused)?))
         });
-        if let Some((topic, reason)) = halted.next() {
-            let other_count = halted.count() as u64;
+        let halted: Vec<_> = halted.collect();
+        if let Some((topic, reason)) = halted.iter().min_by_key(|it| !it.1.is_problem()).cloned() {
+            let other_count = halted.len() as u64 - 1;
             conditions.push(Condition::MirrorHalted { topic, reason, other_count });
         }
         let mut split = image.topics().filter(|topic| topic.source.is_some()).filter(|topic| {
