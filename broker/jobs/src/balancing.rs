@@ -93,12 +93,16 @@ pub async fn with_situation<T: Send + 'static>(
 /// The next step plans again what fails here, and what the controller finds to be outdated.
 async fn perform(metadata: &MetadataHandle, actions: Actions) -> Result<(), Failure> {
     let mut errors = Vec::new();
+    let mut rejection = None;
     let Actions { moves, voter, removals, expired_permits } = actions;
     for moves in moves.chunk_by(|one, next| one.reason == next.reason) {
         errors.extend(metadata.submit(StartMoves(moves.to_vec())).await.err());
     }
     for id in removals {
-        errors.extend(metadata.submit(RemoveBroker(id)).await.err());
+        match metadata.submit(RemoveBroker(id)).await {
+            Ok(removed) => rejection = rejection.or(removed.err().map(Failure::of_cluster)),
+            Err(error) => errors.push(error),
+        }
     }
     for (id, permit) in expired_permits {
         let change = SetStopPermit::new(&metadata.committed(), id, None, "the permit has expired");
@@ -113,5 +117,5 @@ async fn perform(metadata: &MetadataHandle, actions: Actions) -> Result<(), Fail
         let _ = metadata.change_voter(change, Some(reason)).await;
     }
     let error = errors.into_iter().find(|error| *error != ChangeError::Outdated);
-    error.map_or(Ok(()), |error| Err(Failure::of_cluster(error)))
+    error.map(Failure::of_cluster).or(rejection).map_or(Ok(()), Err)
 }

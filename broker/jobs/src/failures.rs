@@ -1,5 +1,8 @@
 //! Counts the failed attempts of background work: when to try again, and when to tell the operator.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +14,7 @@ use varve_protocol::codec::Text;
 use varve_protocol::condition::Condition;
 use varve_protocol::vocabulary::{MonotonicMs, PartitionIndex, TopicIdPartition};
 use varve_runtime::{clock, random};
+use varve_sabotage::{self as sabotage, Sabotage};
 
 /// An error becomes a condition after this time without progress. An election takes less.
 const ERROR_PATIENCE_MS: i64 = 10_000;
@@ -56,6 +60,8 @@ struct Failing {
     since: MonotonicMs,
     failure: Failure,
     is_lasting: bool,
+    /// Whether it needs no further failed attempt to last.
+    lasts_by_time: bool,
 }
 
 /// The attempts of one job, or of one partition in a job. Dropping it ends its failure.
@@ -64,6 +70,7 @@ pub(crate) struct Attempts {
     board: Arc<FailureBoard>,
     activity: &'static str,
     backoff: Backoff,
+    is_queued: bool,
     /// Of its entry on the board.
     number: Option<u64>,
 }
@@ -103,6 +110,10 @@ impl Failure {
         Self { kind: Kind::Warning, ..self }
     }
 
+    pub(crate) fn warning_if(self, is_of_tenant: bool) -> Self {
+        if is_of_tenant { self.into_warning() } else { self }
+    }
+
     pub(crate) fn overdue(time: Duration) -> Self {
         let error = format!("a step has not ended in {} s", time.as_secs());
         Self { kind: Kind::Overdue, ..Self::of_cluster(error) }
@@ -134,21 +145,37 @@ impl Failure {
     }
 }
 
+impl Failing {
+    fn lasts(&self, now: MonotonicMs) -> bool {
+        self.is_lasting || (self.lasts_by_time && self.left_ms(now) <= 0)
+    }
+
+    /// Until it lasts.
+    fn left_ms(&self, now: MonotonicMs) -> i64 {
+        self.failure.patience_ms() - (now - self.since)
+    }
+}
+
 impl FailureBoard {
     /// One condition for each activity whose failure has lasted.
     pub(crate) fn lasting(&self) -> Vec<Condition> {
-        self.report(|failing| failing.is_lasting)
+        self.lasting_except("", clock::monotonic())
+    }
+
+    pub(crate) fn lasting_except(&self, hidden: &str, now: MonotonicMs) -> Vec<Condition> {
+        let is_on = !sabotage::is_on(Sabotage::HideFailedJobs);
+        self.report(|activity, failing| is_on && failing.lasts(now) && activity != hidden)
     }
 
     /// Like [`Self::lasting`], also for errors that have just begun.
     pub(crate) fn current(&self) -> Vec<Condition> {
-        self.report(|failing| failing.is_lasting || failing.failure.kind != Kind::Stall)
+        self.report(|_, failing| failing.is_lasting || failing.failure.kind != Kind::Stall)
     }
 
-    fn report(&self, is_wanted: fn(&Failing) -> bool) -> Vec<Condition> {
+    fn report(&self, is_wanted: impl Fn(&str, &Failing) -> bool) -> Vec<Condition> {
         let entries = self.0.lock();
         let wanted: Vec<_> =
-            entries.failing.iter().filter(|(_, failing)| is_wanted(failing)).collect();
+            entries.failing.iter().filter(|(key, failing)| is_wanted(key.0, failing)).collect();
         let by_activity = wanted.chunk_by(|(one, _), (next, _)| one.0 == next.0);
         let conditions = by_activity.filter_map(|all| {
             let ((activity, _), worst) =
@@ -162,13 +189,20 @@ impl FailureBoard {
 impl Attempts {
     /// `activity` follows "cannot" in a condition.
     pub(crate) fn new(board: &Arc<FailureBoard>, activity: &'static str, backoff: Backoff) -> Self {
-        Self { board: Arc::clone(board), activity, backoff, number: None }
+        Self { board: Arc::clone(board), activity, backoff, is_queued: false, number: None }
+    }
+
+    /// For work whose next attempt can wait long behind that of other partitions. Its failure lasts
+    /// without a second one.
+    pub(crate) fn queued(mut self) -> Self {
+        self.is_queued = true;
+        self
     }
 
     /// The work has advanced, or none is left. Nothing else ends a failure.
     pub(crate) fn on_progress(&mut self) {
         self.backoff.reset();
-        if self.remove() {
+        if !sabotage::is_on(Sabotage::KeepFailures) && self.remove() {
             tracing::info!(activity = self.activity, "background job resumed");
         }
     }
@@ -177,13 +211,16 @@ impl Attempts {
     pub(crate) fn on_paused(&mut self) {
         let Some(number) = self.number else { return };
         if let Some(failing) = self.board.0.lock().failing.get_mut(&(self.activity, number)) {
-            failing.is_lasting = false;
+            (failing.is_lasting, failing.lasts_by_time) = (false, false);
         }
     }
 
     /// Returns the pause before the next attempt.
     pub(crate) fn on_failure(&mut self, failure: Failure) -> Duration {
-        let now = clock::monotonic();
+        self.on_failure_at(failure, clock::monotonic())
+    }
+
+    fn on_failure_at(&mut self, failure: Failure, now: MonotonicMs) -> Duration {
         let activity = self.activity;
         let Entries { failing, count, logged } = &mut *self.board.0.lock();
         let number = *self.number.get_or_insert_with(|| {
@@ -191,13 +228,20 @@ impl Attempts {
             *count += 1;
             *count
         });
-        let new = || Failing { since: now, failure: failure.clone(), is_lasting: false };
+        let is_queued = self.is_queued;
+        let new = || Failing {
+            since: now,
+            failure: failure.clone(),
+            is_lasting: false,
+            lasts_by_time: false,
+        };
         let known = failing.entry((activity, number)).or_insert_with(new);
-        // An error says more than the wait that follows it.
-        if failure.kind != Kind::Stall || known.failure.kind != Kind::Error {
+        // A lasting error says more than the wait that follows it.
+        if failure.kind != Kind::Stall || !known.is_lasting {
             known.failure = failure;
         }
-        let left_ms = known.failure.patience_ms() - (now - known.since);
+        known.lasts_by_time = is_queued;
+        let left_ms = known.left_ms(now);
         known.is_lasting |= left_ms <= 0;
         if known.is_lasting && logged.insert(activity) {
             let Failure { partition, error, .. } = &known.failure;

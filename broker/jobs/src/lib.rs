@@ -3,14 +3,15 @@
 //! Each module uses only those below it:
 //!
 //! ```text
-//! balancing   moves replicas, leaders and voters
-//! mirroring   follows other clusters
-//! undo        hides, drops and erases what operations have removed
-//! tiering     uploads records, writes backups, and deletes garbage
-//! remote      opens the bucket
-//! cleanup     whether data may be removed
-//! runner      starts and ends jobs
-//! failures    backs off, and reports failures that last
+//! balancing     moves replicas, leaders and voters
+//! mirroring     follows other clusters
+//! undo          hides, drops and erases what operations have removed
+//! tiering       uploads records, writes backups, and deletes garbage
+//! read_retries  repeats the reads that have failed
+//! remote        opens the bucket
+//! cleanup       whether data may be removed
+//! runner        starts and ends jobs
+//! failures      backs off, and reports failures that last
 //! ```
 #![forbid(unsafe_code)]
 
@@ -18,6 +19,7 @@ pub mod balancing;
 mod cleanup;
 mod failures;
 pub mod mirroring;
+mod read_retries;
 pub mod remote;
 mod runner;
 pub mod tiering;
@@ -41,6 +43,7 @@ use varve_storage::AnyDisk;
 use self::balancing::Balancing;
 use self::cleanup::Cleanup;
 use self::mirroring::{Mirroring, Sources};
+use self::read_retries::Reads;
 use self::remote::RemoteStorage;
 use self::runner::{Entry, Runner};
 pub use self::runner::{JobFaults, Running};
@@ -56,6 +59,7 @@ static JOBS: &[Entry] = &[
     Entry::of::<mirroring::sync::CopyOffsets>(),
     Entry::of::<mirroring::threads::StartSources>(),
     Entry::of::<mirroring::verification::Verify>(),
+    Entry::of::<read_retries::RetryReads>(),
     Entry::of::<tiering::audits::Audit>(),
     Entry::of::<tiering::backups::WriteBackups>(),
     Entry::of::<tiering::cuts::TakeCuts>(),
@@ -107,6 +111,7 @@ pub struct Jobs {
     /// `None` in a cluster of one broker.
     balancing: Option<Arc<Balancing>>,
     undo: Arc<Undo>,
+    reads: Arc<Reads>,
     /// For all but `tiering`, whose failures are also listed alone.
     runner: Arc<Runner>,
     /// Held while replicas or a permit are planned, which reads all partitions.
@@ -146,6 +151,11 @@ impl Jobs {
             remote: Arc::clone(remote),
             upload_turns: tiering.state.upload_turns.clone(),
         });
+        let reads = Arc::new(Reads {
+            metadata: metadata.clone(),
+            partitions: partitions.clone(),
+            remote: Arc::clone(remote),
+        });
         let planning = Arc::default();
         let balancing = controller.peers().map(|_| Balancing {
             metadata: metadata.clone(),
@@ -167,7 +177,15 @@ impl Jobs {
             sources: services.sources,
             state: Default::default(),
         });
-        Self { tiering, mirroring, balancing: balancing.map(Arc::new), undo, runner, planning }
+        Self {
+            tiering,
+            mirroring,
+            balancing: balancing.map(Arc::new),
+            undo,
+            reads,
+            runner,
+            planning,
+        }
     }
 
     /// Starts all jobs, on the threads of the caller.
@@ -176,6 +194,7 @@ impl Jobs {
         let has_sources = !self.mirroring.sources.is_empty();
         let started = [
             Some(self.runner.start(&self.undo, executor)),
+            Some(self.runner.start(&self.reads, executor)),
             Some(self.tiering.runner.start(&self.tiering, executor)),
             has_sources.then(|| self.runner.start(&self.mirroring, executor)),
             self.balancing.as_ref().map(|balancing| self.runner.start(balancing, executor)),

@@ -1,8 +1,12 @@
 //! Runs background jobs. A [`Job`] only performs one step. The runner decides where and when, backs
 //! off after a failure, and reports one that lasts.
 //!
-//! To add a job, implement [`Job`] in a new file, as `undo/expiry.rs` does, and add it to `JOBS` in
-//! `lib.rs`. A job has no loop, no timer, no retry, and no test for the role of its broker.
+//! To add a job, implement [`Job`] in a new file, as `undo/expiry.rs` does. Declare its module, and
+//! add `Entry::of::<undo::expiry::Expire>()` with its path to `JOBS` in `lib.rs`. A job has no loop,
+//! no timer, no retry, and no test for the role of its broker.
+//!
+//! If steps fail for 10 s, `varve cluster health` names the job, until it advances or ends.
+//! `failures.rs` has the other kinds of failures.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -21,19 +25,17 @@ use varve_runtime::{Executor, spawn};
 
 use crate::failures::{Attempts, Failure, FailureBoard};
 
-/// How often the partitions of a [`LeaderJob`] are listed.
-const SCAN_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause after progress, so that no job keeps its thread to itself.
 const PROGRESS_PAUSE: Duration = Duration::from_millis(1);
 
 /// One kind of background work. The runner drops it, also in the middle of a step, when its broker
-/// leaves the place or its scope ends.
+/// leaves the place or its scope ends. A change that the step has submitted may still take effect.
 pub(crate) trait Job: Sized + Send + 'static {
     /// What the job may use.
     type Scope: Scope;
     /// [`EachBroker`], [`Controller`] or [`Leader`].
     type Place: Place<Self>;
-    /// Follows "cannot" in a condition, and identifies the job.
+    /// Follows "cannot" in a condition, and identifies the job. It must be unique.
     const ACTIVITY: &'static str;
     /// The pause before the first step, and after one without work.
     const INTERVAL: Duration;
@@ -66,8 +68,9 @@ pub(crate) enum Progress {
     Paused,
 }
 
-/// The state that some jobs share. They run while it exists: `Undo`, `Tiering`, `Mirroring` and
-/// `Balancing` as long as the broker, `OpenBucket` for its bucket, and `Following` for each source.
+/// The state that some jobs share. They run while it exists: `Undo`, `Tiering`, `Mirroring`,
+/// `Balancing` and `Reads` as long as the broker, `OpenBucket` for its bucket, and `Following` for
+/// each source.
 pub(crate) trait Scope: Any + Send + Sync {}
 
 /// Where a job runs.
@@ -89,6 +92,8 @@ pub(crate) struct Leader(pub(crate) PartitionHandle);
 pub(crate) trait LeaderJob: Job<Place = Leader> {
     /// The partitions of one broker whose steps run at once.
     const STEPS_MAX: usize;
+    /// How often [`Self::partitions`] is called.
+    const SCAN_INTERVAL: Duration;
 
     /// The partitions that have work, whichever broker leads them.
     fn partitions(scope: &Self::Scope) -> Vec<TopicIdPartition>;
@@ -97,7 +102,7 @@ pub(crate) trait LeaderJob: Job<Place = Leader> {
 /// Makes jobs fail in a simulation.
 pub trait JobFaults: Debug + Send + Sync {
     /// Whether the next step of the job with this activity fails instead of running.
-    fn fails(&self, activity: &str) -> bool;
+    fn fails(&self, activity: &'static str) -> bool;
 }
 
 /// One line in the list of jobs.
@@ -144,6 +149,7 @@ struct Leaderships {
     list: Box<dyn Fn() -> Vec<TopicIdPartition> + Send>,
     start: Box<dyn Fn(PartitionHandle) -> Box<dyn Steps> + Send>,
     turns: Arc<Semaphore>,
+    scan_interval: Duration,
     running: BTreeMap<(TopicIdPartition, LeaderEpoch), Running>,
 }
 
@@ -296,6 +302,7 @@ impl<J: LeaderJob> Place<J> for Leader {
             list: Box::new(move || J::partitions(&listed)),
             start: Box::new(move |handle| Box::new(J::start(Arc::clone(&scope), Self(handle)))),
             turns: Arc::new(Semaphore::new(J::STEPS_MAX)),
+            scan_interval: J::SCAN_INTERVAL,
             running: BTreeMap::new(),
         };
         Box::pin(runner.run_steps(Timing::of::<J>(), Box::new(leaderships), None))
@@ -331,6 +338,6 @@ impl Steps for Leaderships {
     }
 
     fn wait(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(sleep(SCAN_INTERVAL))
+        Box::pin(sleep(self.scan_interval))
     }
 }

@@ -8,7 +8,7 @@
 //! - [`History`]: the operations that can be undone.
 //! - [`topic_config`]: the configuration keys, and the layers that determine their values.
 //!
-//! This crate does no I/O and reads no clock. The crate `varve-broker` stores and replicates the
+//! This crate does no I/O and reads no clock. The crate `varve-cluster` stores and replicates the
 //! log, and decides which records are written.
 #![forbid(unsafe_code)]
 

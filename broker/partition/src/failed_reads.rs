@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use varve_protocol::codec::Text;
 use varve_protocol::condition::PartitionFault;
 use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicIdPartition};
@@ -24,7 +23,6 @@ const RETRY_BACKOFF_MS_MAX: i64 = 30_000;
 pub struct FailedReads {
     /// Held for one entry, or for a copy.
     reads: Mutex<BTreeMap<ReadPosition, FailedRead>>,
-    added: Notify,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,14 +53,6 @@ impl FailedReads {
         if reads.range(at(i64::MIN)..=at(i64::MAX)).count() < OFFSETS_MAX {
             let retry_at = now.after(RETRY_BACKOFF_MS_MIN);
             reads.entry(position).or_insert(FailedRead { since: now, retry_at, lasting: None });
-            self.added.notify_one();
-        }
-    }
-
-    /// Returns when there is a failed read. Only one task may wait.
-    pub async fn until_any(&self) {
-        while self.reads.lock().is_empty() {
-            self.added.notified().await;
         }
     }
 

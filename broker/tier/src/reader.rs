@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use varve_budget::Owner;
 use varve_protocol::messages::commit_remote_logs::ObjectId;
 use varve_protocol::records::{BatchError, BatchHeader, Batches, RecordBatch};
-use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition};
 use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::{Executor, clock, spawn};
@@ -114,6 +114,15 @@ impl RemoteReader {
     #[must_use]
     pub fn executor(&self) -> &dyn Executor {
         &*self.executor
+    }
+
+    /// The downloads that have failed after their readers have left.
+    #[must_use]
+    pub fn unclaimed_failures(&self) -> Vec<(TopicIdPartition, Offset)> {
+        let now = clock::monotonic();
+        let state = self.state.lock();
+        let recent = state.failures.iter().filter(|(_, (_, at))| now - *at < FAILURE_KEPT_MS);
+        recent.map(|(((name, _), offset), _)| (*name, *offset)).collect()
     }
 
     #[must_use]

@@ -37,6 +37,8 @@ pub struct Schedule {
     /// The time of the newest backup. `None` until this controller has looked at the bucket.
     written_at: Option<TimestampMs>,
     has_failed_probe: bool,
+    /// The number of a lost newest backup, and of the one that the bucket has instead.
+    loss: Option<(u64, u64)>,
     /// The same as `wanted_sequence`, for the numbers of cuts.
     wanted_cut: u64,
     cut: Option<RunningCut>,
@@ -184,6 +186,7 @@ impl Schedule {
             written_sequence: 0,
             written_at: None,
             has_failed_probe: false,
+            loss: None,
             wanted_cut: 0,
             cut: None,
             audit: Audit::default(),
@@ -241,7 +244,11 @@ impl Schedule {
         let known = facts.bucket;
         let newest_sequence = newest.sequence;
         if newest.number < known.newest_backup {
-            self.on_loss();
+            // The audit must be able to end while the next backup fails.
+            let loss = (known.newest_backup, newest.number);
+            if self.loss.replace(loss) != Some(loss) {
+                self.on_loss();
+            }
             let number = number_after_loss(known, self.backups_kept);
             return BackupStep::Write { number, newest_sequence };
         }
@@ -447,11 +454,23 @@ impl Schedule {
         self.garbage = Garbage::Unplanned { number, listed };
     }
 
+    #[must_use]
+    pub fn has_garbage(&self) -> bool {
+        match &self.garbage {
+            Garbage::None => false,
+            Garbage::Unplanned { .. } => true,
+            Garbage::Planned(plan) => !plan.is_empty(),
+        }
+    }
+
     /// A step is returned again until its success is reported.
     #[must_use]
-    pub fn choose_garbage(&self) -> Option<GarbageStep> {
+    pub fn choose_garbage(&self, bucket: &BucketRecord) -> Option<GarbageStep> {
         match &self.garbage {
             Garbage::None => None,
+            // A job of the former bucket can report its backup late. That number would let all
+            // backups of this bucket expire.
+            Garbage::Unplanned { number, .. } if *number > bucket.newest_backup => None,
             Garbage::Unplanned { number, listed } => {
                 Some(GarbageStep::Plan { number: *number, listed: listed.clone() })
             }

@@ -40,8 +40,8 @@ message! {
 
     /// How current the copies of offsets, settings and ACLs are.
     pub struct SyncProgress, versions 0..=0, flexible 0 {
-        /// The copied offsets were read this long ago. A new controller counts from its election.
-        /// 0 if no mirror follows the source.
+        /// The copied offsets were read this long ago. -1 if no mirror follows the source, and from an
+        /// election until the next copy, but for at most [`OFFSETS_AGE_MS_MAX`].
         offsets_age_ms: i64 = 0, 0..;
         /// What has failed in the last round, or still delays it.
         failures: Vec<MirrorFailure> = Vec::new(), 0..;

@@ -283,6 +283,16 @@ pub enum Sabotage {
     /// A disk counts as full only by its free space, although writes fail.
     TrustFreeSpace,
 
+    // Health.
+    /// No condition names a job that keeps failing.
+    HideFailedJobs,
+    /// The failure of a job stays after its next progress.
+    KeepFailures,
+    /// A failed deletion of garbage counts as progress.
+    IgnoreFailedDeletion,
+    /// A broker forgets a read that has failed.
+    ForgetFailedReads,
+
     // Mirrors.
     /// A mirror continues after its source has lost copied records.
     FollowDivergedSource,

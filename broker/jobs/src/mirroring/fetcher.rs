@@ -213,11 +213,15 @@ impl SourceFetcher {
 
         let mut inputs = Vec::with_capacity(due.len());
         let mut served = BTreeSet::new();
+        let mut first_served = usize::MAX;
         for ((index, _), data) in due.into_iter().zip(responses) {
             let led = &mut self.partitions[index];
             match data {
                 Ok(data) => {
-                    served.extend((!data.records.is_empty()).then(|| led.handle.partition()));
+                    if !data.records.is_empty() {
+                        served.insert(led.handle.partition());
+                        first_served = first_served.min(index);
+                    }
                     let last = self.following.on_response(led, &data).await;
                     inputs.push((index, (data, last)));
                 }
@@ -234,7 +238,7 @@ impl SourceFetcher {
             .await;
         let mut has_progress = false;
         for (index, has_appended) in performed {
-            self.partitions[index].on_response(has_appended, served.is_empty());
+            self.partitions[index].on_response(has_appended, index <= first_served);
             has_progress |= has_appended;
         }
         self.partitions.sort_by_key(|led| served.contains(&led.handle.partition()));
@@ -402,14 +406,18 @@ impl Following {
     /// After a failure, the next exchange repeats the trim.
     async fn trim(&self, led: &mut LeaderPartition) {
         let now = clock::monotonic();
-        let Some(start) = led.input(|mirror, local| mirror.trim_offset(local, now)) else { return };
+        let Some(start) = led.input(|mirror, local| mirror.trim_offset(local, now)) else {
+            return led.on_trimmed(Ok(()));
+        };
         let committed = tokio::time::timeout(
             COMMIT_TIMEOUT,
             commit_start(&self.mirroring.metadata, &self.mirroring.controller, &led.handle, start),
         );
-        if committed.await == Ok(Ok(())) {
+        let committed = committed.await.unwrap_or(Err(ErrorCode::RequestTimedOut));
+        if committed.is_ok() {
             drop(led.handle.start_deletion(Some(start), Duration::ZERO).await);
         }
+        led.on_trimmed(committed);
     }
 }
 

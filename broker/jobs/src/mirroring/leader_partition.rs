@@ -7,6 +7,7 @@ use std::time::Duration;
 use varve_metadata::TopicImage;
 use varve_mirror::{Local, PartitionMirror};
 use varve_partition::shard::{PartitionHandle, ReplicaRole};
+use varve_protocol::ErrorCode;
 use varve_protocol::backoff::Backoff;
 use varve_protocol::codec::Text;
 use varve_protocol::messages::alter_mirrors::MirrorEdit;
@@ -19,6 +20,7 @@ use super::scope::Status;
 use crate::failures::{Attempts, Failure};
 
 pub(super) const ACTIVITY: &str = "follow the source of a mirror";
+const TRIMMING: &str = "delete the records of a mirror that its source has deleted";
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
 
 /// Invariant: the broker has a status for the partition exactly while this value exists.
@@ -35,6 +37,7 @@ pub(super) struct LeaderPartition {
     pub(super) awaited_end: Offset,
     pub(super) appended_at: MonotonicMs,
     attempts: Attempts,
+    trims: Attempts,
 }
 
 impl LeaderPartition {
@@ -64,6 +67,7 @@ impl LeaderPartition {
             awaited_end: Offset(0),
             appended_at: MonotonicMs(0),
             attempts: Attempts::new(&mirroring.runner.failures, ACTIVITY, BACKOFF),
+            trims: Attempts::new(&mirroring.runner.failures, TRIMMING, BACKOFF),
         })
     }
 
@@ -107,8 +111,8 @@ impl LeaderPartition {
     }
 
     /// The source has responded to a fetch. That ends a failure only if the partition has advanced, or
-    /// has all records. `is_empty` says whether the response has no records of any partition.
-    pub(super) fn on_response(&mut self, has_appended: bool, is_empty: bool) {
+    /// has all records. `had_room` says that no earlier partition has taken the room of the response.
+    pub(super) fn on_response(&mut self, has_appended: bool, had_room: bool) {
         let own_end = self.handle.log_end();
         let has_progress = self.with_status(|status| {
             let has_progress = has_appended || status.lag.source_end() <= Some(own_end);
@@ -117,9 +121,11 @@ impl LeaderPartition {
         });
         if has_progress {
             self.attempts.on_progress();
-        } else if is_empty {
-            let failure = self.failure("the source has newer records, but returns none");
-            self.attempts.on_failure(failure.into_stall());
+        } else if had_room {
+            let cause = "the source has newer records, but returns none";
+            let now = clock::monotonic();
+            self.with_status(|status| _ = status.failure.get_or_insert((now, Text::new(cause))));
+            self.attempts.on_failure(self.failure(cause).into_stall());
         }
     }
 
@@ -133,6 +139,14 @@ impl LeaderPartition {
         self.mirror.reset();
         let pause = self.attempts.on_failure(self.failure(error));
         self.retry_at = now.after(pause.as_millis() as i64);
+    }
+
+    /// `Ok` also if no trim is due.
+    pub(super) fn on_trimmed(&mut self, result: Result<(), ErrorCode>) {
+        match result {
+            Ok(()) => self.trims.on_progress(),
+            Err(code) => _ = self.trims.on_failure(self.failure(code.message())),
+        }
     }
 
     fn failure(&self, error: impl ToString) -> Failure {

@@ -59,6 +59,8 @@ pub(super) struct Outcome {
     pub(super) found: BTreeSet<String>,
     /// One for each group that is not stored.
     pub(super) failures: Vec<Failure>,
+    /// Whether one of those is due to either cluster, and not to the group or its rights.
+    pub(super) has_fault: bool,
     /// The groups that have committed a lower offset here.
     pub(super) conflicts: Vec<String>,
     /// For each group with an offset that is left out, lowered to the end of its mirror, or further here.
@@ -348,7 +350,10 @@ impl OffsetRound<'_> {
                 ErrorCode::PolicyViolation => {
                     "it exceeds groups.groups_max or memory.group_bytes_max".to_owned()
                 }
-                code => format!("its coordinator here responds with {code}"),
+                code => {
+                    outcome.has_fault = true;
+                    format!("its coordinator here responds with {code}")
+                }
             };
             outcome.failures.push(Failure::Request(format!("group {id:?}: {cause}")));
         }
@@ -388,6 +393,8 @@ impl Limits<'_> {
         if !offsets.as_ref().is_ok_and(BTreeMap::is_empty) {
             outcome.found.insert(id.clone());
         }
+        let denial = Failure::Rejected(ErrorCode::GroupAuthorizationFailed);
+        outcome.has_fault |= offsets.as_ref().is_err_and(|failure| *failure != denial);
         let offsets = offsets.and_then(|offsets| {
             match offsets
                 .values()

@@ -14,7 +14,9 @@ use varve_groups::coordinator::groups::GroupCoordinator;
 use varve_mirror::{Failure, Lag, Source};
 use varve_partition::shard::{PartitionHandle, Partitions};
 use varve_protocol::codec::Text;
-use varve_protocol::messages::describe_mirrors::{MirrorFailure, MirrorProgress, SyncProgress};
+use varve_protocol::messages::describe_mirrors::{
+    MirrorFailure, MirrorProgress, OFFSETS_AGE_MS_MAX, SyncProgress,
+};
 use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicId, TopicIdPartition};
 use varve_runtime::clock;
 use varve_runtime::token_bucket::TokenBucket;
@@ -73,8 +75,10 @@ pub(super) struct Status {
 
 #[derive(Debug, Default)]
 pub(super) struct SyncStatus {
-    /// When the last complete round of offsets began. `None` if no mirror follows.
+    /// When the last complete round of offsets began, or else the first one. `None` if no mirror follows.
     pub(super) offsets_read_at: Option<MonotonicMs>,
+    /// Whether a round of this term is complete.
+    pub(super) has_copied: bool,
     /// For each activity: the time of its first failed attempt, and the last cause.
     pub(super) failures: BTreeMap<&'static str, Option<(MonotonicMs, Text)>>,
     pub(super) conflicts: Vec<String>,
@@ -86,8 +90,10 @@ impl SyncStatus {
             age_ms: now - *since,
             text: text.clone(),
         };
+        let age_ms = self.offsets_read_at.map(|at| now - at);
+        let is_known = |age_ms: &i64| self.has_copied || *age_ms >= OFFSETS_AGE_MS_MAX;
         SyncProgress {
-            offsets_age_ms: self.offsets_read_at.map_or(0, |at| now - at),
+            offsets_age_ms: age_ms.filter(is_known).unwrap_or(-1),
             failures: self.failures.values().flatten().map(failure).collect(),
             conflicts: self.conflicts.clone(),
         }

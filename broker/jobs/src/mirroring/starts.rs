@@ -399,11 +399,13 @@ async fn matching_topics<'a>(
 ///
 /// # Errors
 /// The first topic that cannot be mirrored.
+///
+/// Returns why one topic is left out. A tenant can cause that, for example by taking its name.
 pub(super) async fn apply_rules(
     mirroring: &Mirroring,
     source: Result<&Source, Failure>,
     name: &str,
-) -> Result<(), Failure> {
+) -> Result<Option<Failure>, Failure> {
     let rules: Vec<_> = mirroring
         .metadata
         .image()
@@ -412,7 +414,7 @@ pub(super) async fn apply_rules(
         .cloned()
         .collect();
     if rules.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     let source = source?;
     let matching = matching_topics(source, &rules).await?;
@@ -422,10 +424,9 @@ pub(super) async fn apply_rules(
             .topic(topic)
             .is_some_and(|local| local.source.as_ref().is_none_or(|source| source.name != name))
     };
-    let mut result = match matching.keys().find(is_taken) {
-        Some(topic) => Err(Failure::Request(format!("{topic}: {}", MirrorError::NameInUse))),
-        None => Ok(()),
-    };
+    let taken = matching.keys().find(is_taken);
+    let mut left_out =
+        taken.map(|topic| Failure::Request(format!("{topic}: {}", MirrorError::NameInUse)));
     for rule in &rules {
         let image = mirroring.metadata.image();
         let missing = matching
@@ -447,11 +448,11 @@ pub(super) async fn apply_rules(
             // Otherwise each further part would cost as many requests, and fail too.
             commit_edits(mirroring, edits).await?;
             if let Some(error) = plan.findings.iter().find(|finding| finding.is_error) {
-                result = Err(Failure::Request(format!("{}: {}", error.topic, error.text)));
+                left_out = Some(Failure::Request(format!("{}: {}", error.topic, error.text)));
             }
         }
     }
-    result
+    Ok(left_out)
 }
 
 pub fn finding(topic: &str, is_error: bool, text: &dyn Display) -> MirrorFinding {

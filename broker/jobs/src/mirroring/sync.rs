@@ -51,7 +51,8 @@ impl Job for CopyOffsets {
     const ACTIVITY: &'static str = "copy the offsets of groups from the source of a mirror";
     const INTERVAL: Duration = ROUND_INTERVAL;
     const BACKOFF: Backoff = Backoff::new(ROUND_INTERVAL, ROUND_INTERVAL);
-    /// A round waits for the first copy of each partition. Those report their own failures.
+    /// A round waits for mirrors that lag, which report their own failures, and for the open
+    /// transactions of tenants.
     const STEP_TIME_MAX: Duration = Duration::from_hours(24 * 365);
 
     fn start(following: Arc<Following>, _: Controller) -> Self {
@@ -76,20 +77,23 @@ impl Job for CopyOffsets {
             OffsetRound { mirroring, source: &source, name, scope, on_wait: &on_wait }.run().await
         };
         let outcome = round.await;
-        let is_whole_round_lost = outcome.is_err();
+        let is_fault = outcome.as_ref().map_or(true, |outcome| outcome.has_fault);
         let result = outcome.and_then(|mut outcome| {
             outcome.conflicts.truncate(LISTED_GROUPS_MAX);
             following.with_status(|status| status.conflicts = outcome.conflicts);
             outcome.failures.into_iter().next().map_or(Ok(()), Err)
         });
         if result.is_ok() {
-            following.with_status(|status| status.offsets_read_at = is_needed.then_some(began_at));
+            following.with_status(|status| {
+                status.offsets_read_at = is_needed.then_some(began_at);
+                status.has_copied = is_needed;
+            });
         }
         // After the last promotion, the source may be gone.
         let result = if is_needed { result } else { Ok(()) };
         following.note(COPY_OFFSETS, &result);
         // A tenant can make a single group fail, for example by using its name here.
-        result.map_or_else(|_| following.judge(is_whole_round_lost), |()| Ok(Progress::Idle))
+        result.map_or_else(|_| following.judge(is_fault), |()| Ok(Progress::Idle))
     }
 
     async fn until_due(&mut self) {
@@ -133,12 +137,12 @@ impl Job for CopyMetadata {
         let acls = copy_acls(mirroring, source.clone(), name).await;
         following.note(COPY_ACLS, &acls);
         let rules = apply_rules(mirroring, source.clone(), name).await;
+        let is_fault = settings.and(acls).is_err() || rules.is_err();
+        let rules = rules.and_then(|left_out| left_out.map_or(Ok(()), Err));
         following.note("mirror new topics", &rules);
         // After a failover, the source is expected to be gone.
         let strays = self.watch.run(mirroring, source.clone(), name).await;
         following.note("look for records after the cut", &strays);
-        // A tenant can take the name of a topic that a rule would mirror.
-        let is_fault = settings.and(acls).is_err();
         if is_fault || rules.is_err() { following.judge(is_fault) } else { Ok(Progress::Idle) }
     }
 
@@ -158,12 +162,13 @@ impl Following {
     fn judge(&self, is_fault: bool) -> Result<Progress, failures::Failure> {
         let image = self.mirroring.metadata.image();
         let mut states = image.mirrors_of(&self.name).flat_map(|(topic, _)| topic.mirror_states());
-        if !states.any(|(_, state)| state.is_following()) {
+        let follows = states.any(|(_, state)| state.is_following());
+        if !follows && !image.mirror_rules().any(|rule| rule.source == self.name) {
             return Ok(Progress::Paused);
         }
         let error = format!("`varve mirror status` shows why it fails for {}", self.name);
-        let failure = failures::Failure::of_cluster(error);
-        Err(if is_fault { failure } else { failure.into_warning() })
+        // A rule can outlast a failover.
+        Err(failures::Failure::of_cluster(error).warning_if(!is_fault || !follows))
     }
 
     fn note(&self, activity: &'static str, result: &Result<(), Failure>) {

@@ -50,6 +50,11 @@ impl Job for Verify {
         let result = verify_one(following, &handle, &source).await;
         if let Some(status) = following.mirroring.state.statuses.lock().get_mut(name) {
             note_result(&mut status.unchecked, "verify the copy", &result);
+            // `Follow` reports an outage of the source. This job would report it until its next
+            // comparison has ended.
+            if result.is_err() && status.failure.is_some() {
+                return Ok(Progress::Paused);
+            }
         }
         let failed = |error| failures::Failure::of_partition(&source.topic, name.partition, error);
         result.map(|()| Progress::Idle).map_err(failed)
@@ -59,6 +64,7 @@ impl Job for Verify {
 impl LeaderJob for Verify {
     /// A comparison uses all the memory that its source has for that.
     const STEPS_MAX: usize = 1;
+    const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
     fn partitions(following: &Following) -> Vec<TopicIdPartition> {
         let mut names = Vec::from_iter(following.mirroring.state.statuses.lock().keys().copied());

@@ -10,7 +10,7 @@ use varve_protocol::messages::ManageBackupsResponse;
 use varve_protocol::messages::manage_backups::BackupDamage;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_runtime::clock;
-use varve_tier::schedule::Audited;
+use varve_tier::schedule::{Audited, Schedule};
 use varve_tier::{RemoteError, RemotePartition};
 
 use super::error::BackupError;
@@ -40,7 +40,10 @@ impl Job for Audit {
     const STEP_TIME_MAX: Duration = Duration::from_mins(30);
 
     fn start(bucket: Arc<OpenBucket>, _: Controller) -> Self {
-        Self { schedule: bucket.tiering.schedule(), bucket }
+        let schedule = bucket.tiering.schedule();
+        // An interrupted step of this term has left partitions out.
+        schedule.change(Schedule::want_audit);
+        Self { schedule, bucket }
     }
 
     async fn step(&mut self) -> Result<Progress, Failure> {

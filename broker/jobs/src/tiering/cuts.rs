@@ -36,7 +36,10 @@ impl Job for TakeCuts {
     const INTERVAL: Duration = Duration::from_millis(100);
 
     fn start(bucket: Arc<OpenBucket>, _: Controller) -> Self {
-        Self { schedule: bucket.tiering.schedule(), bucket }
+        let schedule = bucket.tiering.schedule();
+        // A full disk interrupts a controller within its term, also in the middle of a step.
+        schedule.change(Schedule::end_cut);
+        Self { schedule, bucket }
     }
 
     /// A cut that waits is no failure. The leaders report failed uploads, and a tenant's open transaction

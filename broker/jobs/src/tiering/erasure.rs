@@ -91,6 +91,7 @@ impl Job for RewriteSegment {
 
 impl LeaderJob for RewriteSegment {
     const STEPS_MAX: usize = 2;
+    const SCAN_INTERVAL: Duration = Self::INTERVAL;
 
     fn partitions(bucket: &OpenBucket) -> Vec<TopicIdPartition> {
         let image = bucket.tiering.metadata.image();
@@ -142,8 +143,12 @@ impl Job for EraseObjects {
         let before = std::mem::replace(&mut self.awaited, awaited);
         match (failure, awaited) {
             (Some(failure), _) => Err(failure),
+            // The leader reports its own failures, and a rate limit can hold it back for long.
+            (None, Some(name)) if image.partition(&name).is_some_and(|it| it.leader.is_some()) => {
+                Ok(Progress::Paused)
+            }
             (None, Some(name)) if before == awaited => {
-                let cause = "its leader has not replaced the object with those records";
+                let cause = "it has no leader that could replace the object with those records";
                 Err(Failure::of_stored(&image, name, cause).into_stall())
             }
             (None, _) => Ok(Progress::Idle),

@@ -10,6 +10,7 @@ use futures_util::stream::{self, StreamExt};
 use varve_metadata::MetadataImage;
 use varve_protocol::backoff::Backoff;
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_tier::RemoteError;
 use varve_tier::backups::{Collection, OwnerError};
 use varve_tier::schedule::{GarbageStep, Schedule};
@@ -40,34 +41,43 @@ impl Job for CollectGarbage {
     }
 
     async fn step(&mut self) -> Result<Progress, Failure> {
-        let Some(step) = self.schedule.read(Schedule::choose_garbage) else {
+        if !self.schedule.read(Schedule::has_garbage) {
             return Ok(Progress::Idle);
-        };
-        let image = self.bucket.tiering.metadata.image();
-        if !self.may_delete(&image) {
-            return Ok(Progress::Paused);
         }
-        match step {
-            GarbageStep::Plan { number, listed } => match self.plan(number, listed, &image).await {
-                Ok(plan) => {
-                    self.schedule.change(|schedule| schedule.on_garbage_planned(number, plan))
-                }
-                Err(OwnerError::Remote(error)) => {
-                    return Err(judge(Failure::of_cluster(&error), &error));
-                }
-                Err(error) => return Err(Failure::of_cluster(error)),
-            },
-            GarbageStep::Delete(plan) => self.delete(plan, &image).await?,
+        match self.collect().await {
+            Err(_) if sabotage::is_on(Sabotage::IgnoreFailedDeletion) => Ok(Progress::Paused),
+            result => result,
         }
-        Ok(Progress::Made)
     }
 
     async fn until_due(&mut self) {
-        self.schedule.until(|schedule| schedule.choose_garbage().is_some()).await;
+        self.schedule.until(Schedule::has_garbage).await;
     }
 }
 
 impl CollectGarbage {
+    /// A plan alone is no progress, so its first deletions follow in the same step.
+    async fn collect(&self) -> Result<Progress, Failure> {
+        let image = self.bucket.tiering.metadata.image();
+        let choose = || self.schedule.read(|schedule| schedule.choose_garbage(image.bucket()));
+        let Some(mut step) = self.may_delete(&image).then(choose).flatten() else {
+            return Ok(Progress::Paused);
+        };
+        if let GarbageStep::Plan { number, listed } = step {
+            let plan = self.plan(number, listed, &image).await.map_err(|error| match &error {
+                OwnerError::Remote(error) => judge(Failure::of_cluster(error), error),
+                _ => Failure::of_cluster(error),
+            })?;
+            self.schedule.change(|schedule| schedule.on_garbage_planned(number, plan));
+            let Some(next) = choose() else { return Ok(Progress::Made) };
+            step = next;
+        }
+        if let GarbageStep::Delete(plan) = step {
+            self.delete(plan, &image).await?;
+        }
+        Ok(Progress::Made)
+    }
+
     fn may_delete(&self, image: &MetadataImage) -> bool {
         self.bucket.is_usable(image) && self.bucket.tiering.cleanup.is_allowed(image)
     }
@@ -98,19 +108,22 @@ impl CollectGarbage {
         let plan = plan.into_iter().take_while(|_| self.may_delete(&tiering.metadata.image()));
         let collecting = stream::iter(plan)
             .map(|collection| async move { (collection, tier.store.collect(collection).await) });
-        let mut collecting = collecting.buffer_unordered(COLLECTIONS_MAX);
-        let mut result = Ok(());
-        while let Some((collection, outcome)) = collecting.next().await {
-            self.schedule.change(|schedule| schedule.on_collected(collection, outcome.is_ok()));
-            if let Err(error) = outcome {
-                result = Err(judge(Failure::of_stored(image, collection.name, &error), &error));
-            }
+        let outcomes: Vec<_> = collecting.buffer_unordered(COLLECTIONS_MAX).collect().await;
+        // A missing mount has no objects to delete.
+        tier.store.check_not_empty().await.map_err(Failure::of_cluster)?;
+        for (collection, outcome) in &outcomes {
+            self.schedule.change(|schedule| schedule.on_collected(*collection, outcome.is_ok()));
         }
-        result
+        let errors =
+            outcomes.into_iter().filter_map(|(it, outcome)| Some((it.name, outcome.err()?)));
+        let Some((name, error)) = errors.min_by_key(|(_, error)| error.is_damage()) else {
+            return Ok(());
+        };
+        Err(judge(Failure::of_stored(image, name, &error), &error))
     }
 }
 
 /// Damage that only an old backup leads to ends when that expires, and the audit reports all other damage.
 fn judge(failure: Failure, error: &RemoteError) -> Failure {
-    if error.is_damage() { failure.into_warning() } else { failure }
+    failure.warning_if(error.is_damage())
 }

@@ -11,7 +11,9 @@ use varve_runtime::clock;
 use varve_runtime::metrics::{Exposition, Kind, seconds};
 use varve_tier::TierMetrics;
 
+use super::backups::WriteBackups;
 use super::scope::Tiering;
+use crate::runner::Job;
 
 /// The damaged partitions that get their own warning.
 const NAMED_LOSSES_MAX: usize = 10;
@@ -27,17 +29,20 @@ impl Tiering {
 
     /// All brokers have the same metadata, so only the controller reports what that shows.
     pub fn conditions(&self) -> Vec<Condition> {
-        let failures = self.runner.failures.lasting();
+        let failures = &self.runner.failures;
         if !self.metadata.is_controller() {
-            return failures;
+            return failures.lasting();
         }
         let image = self.metadata.committed();
         let problem = &image.bucket().problem;
-        // Most jobs fail for that reason then.
-        let mut conditions = match problem.is_empty() {
-            true => failures,
-            false => vec![Condition::BucketUnusable { reason: Text::new(problem) }],
-        };
+        let mut conditions = Vec::new();
+        if problem.is_empty() {
+            conditions.extend(failures.lasting());
+        } else {
+            // Backups fail with the same text.
+            conditions.push(Condition::BucketUnusable { reason: Text::new(problem) });
+            conditions.extend(failures.lasting_except(WriteBackups::ACTIVITY, clock::monotonic()));
+        }
         conditions.extend(self.backup_conditions());
         let losses = self.losses();
         let damaged_count = losses.len() as u64;
@@ -157,12 +162,6 @@ impl Tiering {
                 "Records of the partitions that this broker leads that wait for their upload.",
                 self.state.lag_bytes.value(),
             ),
-            (
-                "varve_remote_damaged_partitions",
-                Kind::Gauge,
-                "On the controller: partitions that have lost objects in the bucket.",
-                self.losses().len() as u64,
-            ),
         ] {
             out.family(name, kind, help);
             out.count(name, &[], value);
@@ -174,17 +173,35 @@ impl Tiering {
             help,
             seconds(self.state.overdue_ms.value()),
         );
-        let help = "On the controller: the time since the last backup of the metadata; 0 without a bucket.";
-        out.one(
-            "varve_remote_backup_age_seconds",
-            Kind::Gauge,
-            help,
-            seconds(self.state.backup_age_ms.value()),
-        );
-        let help = "On the controller: how long the next cut of the backups has been due; 0 until it is a whole \
-                    remote.upload.interval.ms late.";
-        let late_ms = self.cut_late_ms().unwrap_or(0).unsigned_abs();
-        out.one("varve_remote_backup_overdue_seconds", Kind::Gauge, help, seconds(late_ms));
+        self.write_controller_metrics(out);
+    }
+
+    /// The other brokers do not know these figures, so they have no samples.
+    #[expect(clippy::disallowed_methods, reason = "exports metrics")]
+    fn write_controller_metrics(&self, out: &mut Exposition) {
+        for (name, help, value) in [
+            (
+                "varve_remote_damaged_partitions",
+                "On the controller: partitions that have lost objects in the bucket.",
+                Some(self.losses().len() as f64),
+            ),
+            (
+                "varve_remote_backup_age_seconds",
+                "On the controller: the time since the last backup of the metadata.",
+                self.remote.url().map(|_| seconds(self.state.backup_age_ms.value())),
+            ),
+            (
+                "varve_remote_backup_overdue_seconds",
+                "On the controller: how long the next cut of the backups has been due; 0 until it \
+                 is a whole remote.upload.interval.ms late.",
+                Some(seconds(self.cut_late_ms().unwrap_or(0).unsigned_abs())),
+            ),
+        ] {
+            out.family(name, Kind::Gauge, help);
+            if let Some(value) = value.filter(|_| self.metadata.is_controller()) {
+                out.sample(name, &[], value);
+            }
+        }
     }
 }
 

@@ -132,7 +132,8 @@ impl Worker {
     async fn serve(self: Arc<Self>, kind: Kind, name: TopicIdPartition, changed: Arc<Notify>) {
         let tiering = &self.bucket.tiering;
         let mut attempts =
-            Attempts::new(&tiering.runner.failures, kind.activity(), ServeReplicas::BACKOFF);
+            Attempts::new(&tiering.runner.failures, kind.activity(), ServeReplicas::BACKOFF)
+                .queued();
         let mut begun_load = None;
         loop {
             let requests = self.requests_of(kind, name);

@@ -110,8 +110,8 @@ impl Tiering {
     }
 
     pub(super) fn schedule(&self) -> SharedSchedule {
-        let term = self.metadata.quorum_status().role.term;
         let current = &mut *self.state.schedule.lock();
+        let term = self.metadata.quorum_status().role.term;
         current.take_if(|(known, _)| *known != term);
         let new = || Schedule::new(self.remote.limits.backups_kept as u64);
         current.get_or_insert_with(|| (term, SharedSchedule(watch::Sender::new(new())))).1.clone()

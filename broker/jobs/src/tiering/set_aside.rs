@@ -40,8 +40,8 @@ impl Job for RemoveSetAside {
 
     async fn step(&mut self) -> Result<Progress, Failure> {
         let tiering = &self.bucket.tiering;
-        let is_urgent =
-            tiering.vitals.is_space_low() && tiering.metadata.lease().holds(clock::monotonic());
+        let leased_at = clock::monotonic();
+        let is_urgent = tiering.vitals.is_space_low() && tiering.metadata.lease().holds(leased_at);
         if !tiering.cleanup.is_allowed(&tiering.metadata.image()) && !is_urgent {
             return Ok(Progress::Paused);
         }
@@ -57,7 +57,7 @@ impl Job for RemoveSetAside {
         for item in &items {
             self.listed.insert(item.name.clone(), before.get(&item.name).copied().unwrap_or(now));
         }
-        items.retain(|item| now - self.listed[&item.name] >= ITEM_AGE_MS_MIN);
+        items.retain(|item| leased_at - self.listed[&item.name] >= ITEM_AGE_MS_MIN);
         let checks = stream::iter(items).map(|item| remove(&self.bucket, item));
         let results: Vec<_> = checks.buffer_unordered(CHECKS_MAX).collect().await;
         results.into_iter().collect::<Result<(), _>>().map(|()| Progress::Idle)

@@ -79,7 +79,11 @@ impl TaskError {
     pub(super) fn is_fault(&self) -> bool {
         !matches!(
             self,
-            Self::RetentionChanged | Self::Overtaken(_) | Self::Paused(_) | Self::Outdated
+            Self::RetentionChanged
+                | Self::Read(ReadError::OutOfRange { .. })
+                | Self::Overtaken(_)
+                | Self::Paused(_)
+                | Self::Outdated
         )
     }
 }

@@ -228,8 +228,7 @@ impl Upload {
         assert!(replica.turn.take().is_some(), "a partition has one task at a time");
         let Err(error) = result else { return replica.on_nothing_due() };
         let image = self.tiering.metadata.image();
-        let failure = Failure::of_stored(&image, name, &error);
-        let failure = if error.is_fault() { failure } else { failure.into_warning() };
+        let failure = Failure::of_stored(&image, name, &error).warning_if(!error.is_fault());
         let pause = replica.attempts.on_failure(failure);
         replica.retry_at = clock::monotonic().after(pause.as_millis() as i64);
         // Nobody waits for the records of a deleted topic.
@@ -244,7 +243,8 @@ impl Replica {
         Self {
             state: UploadState::default(),
             turn: None,
-            attempts: Attempts::new(&tiering.runner.failures, Upload::ACTIVITY, Upload::BACKOFF),
+            attempts: Attempts::new(&tiering.runner.failures, Upload::ACTIVITY, Upload::BACKOFF)
+                .queued(),
             retry_at: MonotonicMs(0),
         }
     }

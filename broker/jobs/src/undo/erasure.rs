@@ -65,7 +65,11 @@ impl Job for EraseLocally {
         for erasure in image.history().erasures() {
             let left_count = match erasure.is_whole(&image) {
                 true => hosted.get(&erasure.topic_id).copied().unwrap_or(0),
-                false => erase_logs(undo, &image, erasure).await?,
+                // One purge must not delay the others.
+                false => erase_logs(undo, &image, erasure).await.unwrap_or_else(|failure| {
+                    result = Err(failure);
+                    usize::MAX
+                }),
             };
             if !erasure.brokers.contains(&undo.metadata.broker_id()) {
                 continue;
@@ -77,9 +81,13 @@ impl Job for EraseLocally {
             }
             let count =
                 *self.begun_uploads.entry(erasure.round).or_insert_with(|| turns.taken_count());
-            due.extend(turns.have_ended(erasure.topic_id, count).then_some(erasure));
+            match turns.have_ended(erasure.topic_id, count) {
+                true => due.push(erasure),
+                // The upload reports its own failures, and a rate limit can hold it back for long.
+                false => result = result.and(Ok(Progress::Paused)),
+            }
         }
-        if !self.awaited.is_disjoint(&awaited_before) {
+        if result.is_ok() && !self.awaited.is_disjoint(&awaited_before) {
             result = Err(Failure::of_cluster("some logs still have them").into_stall());
         }
         if due.is_empty() {

@@ -77,16 +77,17 @@ impl KeepRoom {
         let reason = || DropReason::Memory { broker: undo.metadata.broker_id() };
         let changes = Some((image.history().next_id(), image.stored_partition_count()));
         let is_full_check = self.step_count.is_multiple_of(SAMPLES_MAX);
+        self.step_count += 1;
+        let mut result = Ok(false);
         if is_full_check {
             undo.vitals.on_kept_measured(kept.of(|holding| holding.record_bytes).values().sum());
-            kept.request_drop(choose_for_groups(undo, image), reason()).await?;
+            result = kept.request_drop(choose_for_groups(undo, image), reason()).await;
         }
         if is_full_check || self.checked_for_memory != changes {
             kept.request_drop(choose_for_memory(kept), reason()).await?;
         }
         self.checked_for_memory = changes;
-        self.step_count += 1;
-        Ok(())
+        result.map(drop)
     }
 
     async fn check_disk(&mut self, kept: &Kept<'_>) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use varve_config::BrokerConfig;
 use varve_groups::budgets::StateBudgets;
 use varve_groups::coordinator::groups::GroupCoordinator;
 use varve_partition::shard::Partitions;
+use varve_protocol::ErrorCode;
 use varve_protocol::messages::alter_history::HistoryEdit;
 use varve_runtime::vitals::Vitals;
 use varve_storage::AnyDisk;
@@ -41,6 +42,11 @@ impl Undo {
             Failure::of_cluster(format_args!(
                 "the controller has not confirmed it: {}",
                 code.message()
+            ))
+            // A tenant has changed its topic in the meantime.
+            .warning_if(matches!(
+                code,
+                ErrorCode::InvalidUpdateVersion | ErrorCode::UnknownTopicOrPartition
             ))
         })
     }

@@ -1,5 +1,5 @@
 //! Tests of the records, of their encoding, and of the image that results from them. The crate
-//! `varve-broker` tests the image with the records that a controller plans.
+//! `varve-controller` tests the image with the records that a controller plans.
 
 mod codec;
 mod image;

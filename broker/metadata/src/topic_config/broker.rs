@@ -1,7 +1,7 @@
 //! The broker configurations with Kafka's names. DescribeConfigs returns them, and they provide the
 //! defaults of topics and groups.
 //!
-//! The broker's configuration file uses varve's own names (see `config` in `varve-broker`). This
+//! The broker's configuration file uses varve's own names (see `varve-config`). This
 //! table exists for Kafka tools. It omits keys that have no meaning in varve.
 
 use super::definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};

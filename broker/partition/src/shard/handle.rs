@@ -326,8 +326,8 @@ impl PartitionHandle {
 
     /// Lets the broker repeat a read until it succeeds. Clients of a follower turn to the leader, so
     /// only the reads of a leader count.
-    pub(crate) fn note_failed_read(&self, offset: Offset) {
-        if self.is_leader() {
+    pub fn note_failed_read(&self, offset: Offset) {
+        if self.is_leader() && !sabotage::is_on(Sabotage::ForgetFailedReads) {
             let position = ReadPosition { partition: self.partition(), offset };
             self.shared.failed_reads.add(position, clock::monotonic());
         }

@@ -113,9 +113,9 @@ fn write_strays(mirrors: &[MirrorDescription], out: &mut Exposition) {
 
 fn write_syncs(syncs: &[(&str, SyncProgress)], out: &mut Exposition) {
     let name = "varve_mirror_offsets_age_seconds";
-    let help = "On the controller: the age of the offsets of groups that were copied from a `source`; 0 if no mirror follows it.";
+    let help = "On the controller: the age of the offsets of groups that were copied from a `source`. It has no sample while it is unknown.";
     out.family(name, Kind::Gauge, help);
-    for (source, sync) in syncs {
+    for (source, sync) in syncs.iter().filter(|(_, sync)| sync.offsets_age_ms >= 0) {
         out.sample(name, &[("source", source)], seconds(sync.offsets_age_ms.unsigned_abs()));
     }
     let name = "varve_mirror_failing_tasks";

@@ -22,7 +22,6 @@ mod labels;
 mod observer;
 mod page_cache;
 mod process;
-mod read_retries;
 mod scrub;
 mod secrets;
 mod serving;

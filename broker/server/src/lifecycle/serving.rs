@@ -15,7 +15,6 @@ use varve_storage::DataDir;
 use super::activity::record_activity;
 use super::catch_up::watch_catch_up;
 use super::labels::keep_labels;
-use super::read_retries::retry_failed_reads;
 use super::scrub::scrub;
 use super::space::monitor_disk_space;
 use crate::broker::Broker;
@@ -64,7 +63,6 @@ impl Serving {
         self.tasks.spawn_critical("space watch", watched);
         self.tasks.spawn("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
         let jobs = self.broker.jobs.start();
-        self.tasks.spawn_critical("read retries", retry_failed_reads(Arc::clone(&self.broker)));
         self.tasks.spawn("labels", keep_labels(Arc::clone(&self.broker)));
         self.tasks.spawn("activity", record_activity(Arc::clone(&self.broker)));
         let catching_up = watch_catch_up(self.broker.metadata.clone(), Arc::clone(&self.health));

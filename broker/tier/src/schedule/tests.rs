@@ -133,7 +133,7 @@ fn a_problem_starts_an_audit_when_it_begins_and_when_it_ends() {
         schedule.on_collection_due(9, None);
         schedule.on_backup_refused(&before);
         assert_eq!(schedule.is_audited(), !is_new);
-        assert_eq!(schedule.choose_garbage().is_none(), is_new);
+        assert_eq!(schedule.has_garbage(), !is_new);
         let mut schedule = audited();
         schedule.on_backup_written(&before, 21, NOW);
         assert_eq!(schedule.is_audited(), is_new);
@@ -149,7 +149,7 @@ fn another_bucket_inherits_only_the_requests() {
     schedule.want_cut(1);
     let step = schedule.choose_audit(21, std::iter::empty()).unwrap();
     schedule.on_bucket_replaced();
-    assert_eq!((schedule.written_at(), schedule.choose_garbage()), (None, None));
+    assert_eq!((schedule.written_at(), garbage(&schedule)), (None, None));
     assert!(schedule.has_written(20));
     schedule.on_backup_written(&bucket(), 20, NOW);
     assert!(schedule.is_backup_due(&facts(&bucket())));
@@ -262,6 +262,13 @@ fn a_request_for_an_audit_never_sees_an_earlier_result() {
     assert!(schedule.is_audited());
 }
 
+/// In a bucket that has all backups.
+fn garbage(schedule: &Schedule) -> Option<GarbageStep> {
+    let step = schedule.choose_garbage(&BucketRecord { newest_backup: u64::MAX, ..bucket() });
+    assert_eq!(schedule.has_garbage(), step.is_some());
+    step
+}
+
 fn live(number: i32, version: u64) -> Collection {
     Collection { name: name(number), oldest: Some(pointer(version)) }
 }
@@ -274,9 +281,9 @@ fn deleted(number: i32) -> Collection {
 fn collect(schedule: &mut Schedule, number: u64, plan: &[Collection]) -> Vec<Collection> {
     schedule.on_collection_due(number, Some(BTreeSet::new()));
     schedule.on_garbage_planned(number, plan.to_vec());
-    let Some(GarbageStep::Delete(step)) = schedule.choose_garbage() else { return Vec::new() };
+    let Some(GarbageStep::Delete(step)) = garbage(&schedule) else { return Vec::new() };
     step.iter().for_each(|collection| schedule.on_collected(*collection, true));
-    assert_eq!(schedule.choose_garbage(), None);
+    assert_eq!(garbage(&schedule), None);
     step
 }
 
@@ -284,21 +291,21 @@ fn collect(schedule: &mut Schedule, number: u64, plan: &[Collection]) -> Vec<Col
 #[test]
 fn a_failed_step_of_a_collection_is_repeated_after_the_others() {
     let mut schedule = Schedule::new(KEPT);
-    assert_eq!(schedule.choose_garbage(), None);
+    assert_eq!(garbage(&schedule), None);
     let listed = Some(BTreeSet::from([name(0)]));
     schedule.on_collection_due(9, listed.clone());
     for _ in 0..2 {
         let expected = GarbageStep::Plan { number: 9, listed: listed.clone() };
-        assert_eq!(schedule.choose_garbage(), Some(expected));
+        assert_eq!(garbage(&schedule), Some(expected));
     }
     let plan: Vec<_> = (0..=STEP_PARTITIONS_MAX as i32).map(deleted).collect();
     schedule.on_garbage_planned(9, plan.clone());
     let (last, first) = plan.split_last().unwrap();
-    assert_eq!(schedule.choose_garbage(), Some(GarbageStep::Delete(first.to_vec())));
+    assert_eq!(garbage(&schedule), Some(GarbageStep::Delete(first.to_vec())));
     for collection in first.iter().rev() {
         schedule.on_collected(*collection, *collection != plan[1]);
     }
-    assert_eq!(schedule.choose_garbage(), Some(GarbageStep::Delete(vec![*last, plan[1]])));
+    assert_eq!(garbage(&schedule), Some(GarbageStep::Delete(vec![*last, plan[1]])));
 }
 
 #[test]
@@ -306,7 +313,7 @@ fn a_late_listing_deletes_no_partition_that_the_backups_lack() {
     let mut schedule = Schedule::new(KEPT);
     schedule.on_collection_due(9, None);
     schedule.on_garbage_planned(9, vec![live(0, 1), deleted(1)]);
-    assert_eq!(schedule.choose_garbage(), Some(GarbageStep::Delete(vec![live(0, 1)])));
+    assert_eq!(garbage(&schedule), Some(GarbageStep::Delete(vec![live(0, 1)])));
 }
 
 #[test]
@@ -315,7 +322,7 @@ fn a_plan_counts_only_for_the_backup_that_it_was_made_for() {
     schedule.on_collection_due(9, None);
     schedule.on_collection_due(12, Some(BTreeSet::new()));
     schedule.on_garbage_planned(9, vec![deleted(0)]);
-    assert!(matches!(schedule.choose_garbage(), Some(GarbageStep::Plan { number: 12, .. })));
+    assert!(matches!(garbage(&schedule), Some(GarbageStep::Plan { number: 12, .. })));
 }
 
 #[test]
@@ -333,4 +340,22 @@ fn a_partition_is_collected_again_when_its_rule_changes_and_rarely_otherwise() {
 #[should_panic(expected = "restores know which backups are kept")]
 fn no_collection_follows_other_backups() {
     Schedule::new(KEPT).on_collection_due(10, None);
+}
+
+#[test]
+fn no_backups_expire_for_a_number_that_the_bucket_has_not_reached() {
+    let mut schedule = Schedule::new(KEPT);
+    schedule.on_collection_due(9, None);
+    assert_eq!(schedule.choose_garbage(&bucket()), None);
+    assert!(schedule.choose_garbage(&BucketRecord { newest_backup: 9, ..bucket() }).is_some());
+}
+
+#[test]
+fn each_loss_of_backups_starts_one_audit() {
+    let mut schedule = audited();
+    for (number, is_new) in [(6, true), (6, false), (5, true)] {
+        let newest = Backup { number, ..Default::default() };
+        schedule.choose_backup(&facts(&bucket()), Some(&newest), true);
+        assert_eq!(audit(&mut schedule, 20, &[], &[]).is_some(), is_new, "backup {number}");
+    }
 }
