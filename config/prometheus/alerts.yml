@@ -120,6 +120,14 @@ groups:
           summary: Cluster {{ $labels.cluster }} has {{ $value }} under-replicated partitions.
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varvepartitionsunderreplicated
 
+      - alert: VarvePartitionsUnavailable
+        expr: varve_unavailable_partitions > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Clients cannot use {{ $value }} partitions that {{ $labels.instance }} leads.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvepartitionsunavailable
+
   - name: varve-storage
     rules:
       - alert: VarveDiskFull
@@ -266,6 +274,14 @@ groups:
         annotations:
           summary: Broker {{ $labels.instance }} has dropped administrative operations from the audit log.
           runbook_url: file:///usr/share/doc/varve/monitoring.md#varveauditeventsdropped
+
+      - alert: VarveJobFailing
+        expr: varve_failed_jobs > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Background work of {{ $labels.instance }} keeps failing.
+          runbook_url: file:///usr/share/doc/varve/monitoring.md#varvejobfailing
 
   - name: varve-tiering
     rules:

@@ -482,3 +482,20 @@ tests:
       - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveMirrorSplit", alertstate="firing"})
         eval_time: 1m
         exp_samples: [{labels: '{cluster="c", source="east", topic="t", partition="3", first_offset="12345678", severity="critical"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'varve_failed_jobs{cluster="c", instance="a"}', values: 1x20}
+      - {series: 'varve_failed_jobs{cluster="c", instance="b"}', values: 1x10 0x10}
+      - {series: 'varve_unavailable_partitions{cluster="c", instance="a"}', values: 2x3 0x17}
+      - {series: 'varve_unavailable_partitions{cluster="c", instance="b"}', values: 2x20}
+    alert_rule_test:
+      - {alertname: VarveJobFailing, eval_time: 14m, exp_alerts: []}
+      - {alertname: VarvePartitionsUnavailable, eval_time: 4m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarveJobFailing", alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{cluster="c", instance="a", severity="warning"}', value: 1}]
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="VarvePartitionsUnavailable", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{cluster="c", instance="b", severity="critical"}', value: 1}]

@@ -10,6 +10,7 @@ use varve_protocol::codec::Text;
 use varve_protocol::condition::{Condition, PartitionFault, SetupRisk};
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_runtime::clock;
+use varve_runtime::metrics::{Exposition, Kind};
 use varve_runtime::vitals::SetAsideSize;
 
 use crate::broker::Broker;
@@ -65,6 +66,37 @@ impl Broker {
         conditions.extend(self.jobs.conditions());
         conditions.extend(self.dead_letters());
         conditions
+    }
+
+    pub(super) fn write_conditions(&self, out: &mut Exposition) {
+        let (mut job_count, mut partition_count) = (0, 0);
+        for condition in self.jobs.conditions().into_iter().chain(self.unavailable_partitions()) {
+            match condition {
+                Condition::FailedJob { is_fault, .. }
+                | Condition::FailedPartitionJob { is_fault, .. } => {
+                    job_count += u64::from(is_fault)
+                }
+                Condition::UnavailablePartitions { partitions, .. } => {
+                    partition_count += partitions.len() as u64;
+                }
+                _ => {}
+            }
+        }
+        for (name, help, count) in [
+            (
+                "varve_failed_jobs",
+                "Background jobs of this broker whose failure makes the cluster unhealthy.",
+                job_count,
+            ),
+            (
+                "varve_unavailable_partitions",
+                "Partitions that this broker leads, but cannot serve or cannot read completely.",
+                partition_count,
+            ),
+        ] {
+            out.family(name, Kind::Gauge, help);
+            out.count(name, &[], count);
+        }
     }
 
     /// One condition for each fault and topic.

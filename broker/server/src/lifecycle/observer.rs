@@ -174,6 +174,7 @@ impl MonitoredBroker for BrokerMonitor {
             broker.memory.write(out);
             broker.budgets.write_metrics(out);
             broker.jobs.tiering.write_metrics(out);
+            broker.write_conditions(out);
             broker.write_mirrors(out);
             broker.metadata.write_quorum(out);
             broker.write_clock(out);
