@@ -41,6 +41,24 @@ pub struct BucketFaults {
     pub ignores_conditions: bool,
 }
 
+/// A request to a [`SimBucket`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BucketOperation {
+    Put,
+    Get,
+    List,
+    Delete,
+}
+
+/// A [`SimBucket`] serves no request of a kind, as after a change of its policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// `None` stands for all.
+    pub operation: Option<BucketOperation>,
+    /// Whether the requests get no response, instead of an error.
+    pub hangs: bool,
+}
+
 #[derive(Debug)]
 struct State {
     objects: BTreeMap<String, Bytes>,
@@ -48,8 +66,10 @@ struct State {
     /// The objects that a late write has created since the last listing of their directory.
     unlisted: BTreeSet<String>,
     faults: BucketFaults,
+    /// With whether it has met a request.
+    refusal: Option<(Refusal, bool)>,
     random: Random,
-    request_counts: BTreeMap<&'static str, u64>,
+    request_counts: BTreeMap<BucketOperation, u64>,
     /// Whether a test or a second cluster changes objects.
     has_other_writers: bool,
     /// Whether they have deleted or damaged an object.
@@ -75,6 +95,7 @@ impl SimBucket {
             late,
             unlisted: BTreeSet::new(),
             faults,
+            refusal: None,
             random: Random::new(seed),
             request_counts,
             has_other_writers: false,
@@ -111,6 +132,16 @@ impl SimBucket {
         self.state.lock().faults = faults;
     }
 
+    pub fn set_refusal(&self, refusal: Option<Refusal>) {
+        self.state.lock().refusal = refusal.map(|refusal| (refusal, false));
+    }
+
+    /// Whether the current refusal has met a request.
+    #[must_use]
+    pub fn has_refused(&self) -> bool {
+        self.state.lock().refusal.is_some_and(|(_, has_refused)| has_refused)
+    }
+
     /// Another bucket with the present objects, and without faults.
     #[must_use]
     pub fn copy(&self) -> Self {
@@ -133,14 +164,14 @@ impl SimBucket {
             self.state.lock().apply((path.to_owned(), content.map(|it| (it, PutMode::Overwrite))));
     }
 
-    /// The number of requests so far: `put`, `get`, `list` or `delete`.
+    /// The number of requests so far.
     #[must_use]
-    pub fn request_count(&self, operation: &str) -> u64 {
-        self.state.lock().request_counts.get(operation).copied().unwrap_or(0)
+    pub fn request_count(&self, operation: BucketOperation) -> u64 {
+        self.state.lock().request_counts.get(&operation).copied().unwrap_or(0)
     }
 
     /// Waits until the request reaches the store, if it does.
-    async fn send(&self, operation: &'static str) -> Result<Option<Mishap>, BucketError> {
+    async fn send(&self, operation: BucketOperation) -> Result<Option<Mishap>, BucketError> {
         let (latency, fault) = {
             let State { faults, random, request_counts, .. } = &mut *self.state.lock();
             *request_counts.entry(operation).or_default() += 1;
@@ -155,6 +186,12 @@ impl SimBucket {
             sleep(latency).await;
         }
         self.state.lock().apply_late();
+        let refusal = self.state.lock().refuse(operation);
+        match refusal {
+            Some(Refusal { hangs: true, .. }) => std::future::pending().await,
+            Some(_) => return Err(BucketError::Failed("403 Access Denied".to_owned())),
+            None => {}
+        }
         match fault {
             None => Ok(None),
             Some(0) => Err(BucketError::Failed("503 Slow Down".to_owned())),
@@ -169,7 +206,7 @@ impl SimBucket {
         self.state.lock().unlisted.contains(path)
     }
 
-    async fn write(&self, operation: &'static str, write: Write) -> Result<(), BucketError> {
+    async fn write(&self, operation: BucketOperation, write: Write) -> Result<(), BucketError> {
         let (mishap, mut state) = (self.send(operation).await?, self.state.lock());
         match mishap {
             None => return state.apply(write),
@@ -184,6 +221,13 @@ impl SimBucket {
 }
 
 impl State {
+    fn refuse(&mut self, operation: BucketOperation) -> Option<Refusal> {
+        let (refusal, has_refused) = self.refusal.as_mut()?;
+        let is_refused = refusal.operation.is_none_or(|refused| refused == operation);
+        *has_refused |= is_refused;
+        is_refused.then_some(*refusal)
+    }
+
     fn apply(&mut self, (path, content): Write) -> Result<(), BucketError> {
         match content {
             Some((_, PutMode::Create))
@@ -209,12 +253,17 @@ impl State {
 
 impl Bucket for SimBucket {
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>, mode: PutMode) -> BucketFuture<'a, ()> {
-        Box::pin(self.write("put", (path.to_owned(), Some((parts.concat().into(), mode)))))
+        Box::pin(
+            self.write(
+                BucketOperation::Put,
+                (path.to_owned(), Some((parts.concat().into(), mode))),
+            ),
+        )
     }
 
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
         Box::pin(async move {
-            let (mishap, mut state) = (self.send("get").await?, self.state.lock());
+            let (mishap, mut state) = (self.send(BucketOperation::Get).await?, self.state.lock());
             let object = state.objects.get(path).ok_or(BucketError::NotFound)?;
             let within =
                 |position: u64| usize::try_from(position).unwrap_or(usize::MAX).min(object.len());
@@ -241,7 +290,7 @@ impl Bucket for SimBucket {
             paths.filter_map(|it| it.split('/').next()).map(str::to_owned).collect()
         };
         Box::pin(async move {
-            let mishap = self.send("list").await?;
+            let mishap = self.send(BucketOperation::List).await?;
             let mut listed = names();
             if mishap.is_some() {
                 // Its pages show different moments.
@@ -256,6 +305,6 @@ impl Bucket for SimBucket {
 
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
         self.state.lock().may_lack_objects |= self.is_shared;
-        Box::pin(self.write("delete", (path.to_owned(), None)))
+        Box::pin(self.write(BucketOperation::Delete, (path.to_owned(), None)))
     }
 }

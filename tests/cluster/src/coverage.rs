@@ -301,6 +301,12 @@ branches! {
     TornTail => "log lost an unsynced tail",
     /// After a crash, a log had records that were never reported as durable.
     UnsyncedKept => "log kept an unsynced tail",
+    /// Each step of a job failed, until health named it.
+    FailedJobNamed => "health: failed job",
+    /// The bucket refused requests, until health reported that.
+    RefusingBucketNamed => "health: refusing bucket",
+    /// The only replica of a partition had an unreadable sector.
+    OnlyReplicaUnreadable => "health: unreadable replica",
     /// The faults ended, and the cluster became stable.
     Healed => "healed and live",
 }

@@ -17,6 +17,7 @@ use varve_server::broker::Broker;
 
 use crate::acknowledgements::{Acknowledgements, ProduceTap};
 use crate::bucket::SimBucket;
+use crate::job_faults::SimJobs;
 use crate::random::Random;
 use crate::simulation::{KAFKA_PORT, Simulation, WALL_MS, host};
 use crate::tap::{Tap, Verdict};
@@ -32,6 +33,7 @@ pub struct ClusterHandle {
 struct Inner {
     simulation: Arc<Simulation>,
     bucket: SimBucket,
+    jobs: Arc<SimJobs>,
     broker_count: usize,
     random: Mutex<Random>,
     lost_end_txn: Arc<Mutex<Option<LostMessage>>>,
@@ -60,6 +62,7 @@ impl ClusterHandle {
             broker_count: simulation.machine_count(),
             simulation,
             bucket,
+            jobs: Arc::default(),
             random: Mutex::new(random),
             lost_end_txn: Arc::default(),
             deletions: Arc::default(),
@@ -152,6 +155,13 @@ impl ClusterHandle {
     #[must_use]
     pub fn bucket(&self) -> &SimBucket {
         &self.inner.bucket
+    }
+
+    /// The background jobs of all brokers, for their faults.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn jobs(&self) -> &Arc<SimJobs> {
+        &self.inner.jobs
     }
 
     /// The machines and their network, for further faults.

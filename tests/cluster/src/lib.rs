@@ -59,7 +59,7 @@ mod cluster;
 mod durable_log;
 mod event_queue;
 mod handle;
-
+mod job_faults;
 mod name_server;
 mod network;
 mod random;
@@ -84,8 +84,10 @@ pub mod machine;
 #[doc(hidden)]
 pub mod process;
 
-pub use bucket::{BucketFaults, SimBucket};
+pub use bucket::{BucketFaults, BucketOperation, Refusal, SimBucket};
 pub use cluster::{TestCluster, TestClusterBuilder, WaitTimeout};
 pub use handle::{ClusterHandle, LostMessage};
+#[doc(hidden)]
+pub use job_faults::SimJobs;
 pub use run::run;
 pub use varve_protocol::vocabulary::BrokerId;

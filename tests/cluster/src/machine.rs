@@ -100,6 +100,7 @@ impl Machine {
         let setup = Setup {
             bucket: Some(Arc::new(self.cluster.bucket().for_broker(self.id))),
             sources: Some(self.setup.sources.clone().unwrap_or_default()),
+            job_faults: Some(Arc::clone(self.cluster.jobs()) as _),
             metadata_observer: Some(Arc::clone(&probe) as _),
             shard_observer: Some(Arc::clone(&probe) as _),
             ..self.setup.clone()

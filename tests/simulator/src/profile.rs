@@ -2,10 +2,12 @@
 //! and what the clients do. The seed also decides this, so that runs differ in more than the order
 //! of events.
 
+mod lasting;
 mod mirrors;
 
 use varve_test::simulation::Random;
 
+pub use self::lasting::{LastingFault, Victims};
 pub use self::mirrors::{Ending, MirrorPlan, SiteId, TopicDamage};
 
 /// Seeds that differ by a multiple of this have the same profile, but other events.
@@ -167,6 +169,8 @@ pub struct Profile {
     pub has_mirrors: bool,
     /// What happens to the mirrors, if there are any.
     pub mirrors: MirrorPlan,
+    /// Decides [`Self::lasting_fault`].
+    lasting_seed: u64,
     /// Whether the cluster restores a backup of the run's own cluster, or is the other site of its
     /// mirrors. It then has no clients of its own.
     pub is_secondary: bool,
@@ -485,6 +489,7 @@ impl Profile {
             is_secondary: false,
             has_mirrors: false,
             mirrors,
+            lasting_seed: 0,
             mixes_protocols: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
@@ -537,6 +542,7 @@ impl Profile {
         // No invariant of a step notices the loss of a compacted or trimmed mirror, so none could excuse it.
         let may_lose_records = profile.has_damage() && profile.damaged_disks_max > 1;
         profile.has_mirrors = copy.one_in(16) && !may_lose_records;
+        profile.lasting_seed = copy.draw();
         profile
     }
 
@@ -614,6 +620,13 @@ impl Profile {
     #[must_use]
     pub fn isolates_before_expiry(&self) -> bool {
         self.retains && self.has(Fault::Isolate) && matches!(self.timestamps, Timestamps::Present)
+    }
+
+    /// The fault with which the run checks health.
+    #[must_use]
+    pub fn lasting_fault(&self) -> LastingFault {
+        let random = &mut Random::new(self.lasting_seed);
+        LastingFault::draw(random, self.has_bucket(), self.has_disaster)
     }
 
     /// Draws the next fault.

@@ -2,8 +2,11 @@
 
 use varve_sabotage::Sabotage;
 use varve_storage::SimDisk;
+use varve_test::BucketOperation;
 
-use super::profile::{Ending, Fault, Profile, Scenario, SiteId, Timestamps, TopicDamage};
+use super::profile::{
+    Ending, Fault, LastingFault, Profile, Scenario, SiteId, Timestamps, TopicDamage,
+};
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug)]
@@ -287,6 +290,16 @@ impl Bug {
             .only_if(|run| run.fills_disks_with_kept),
         code("trust the free space of a disk", Sabotage::TrustFreeSpace, 50)
             .only_if(|run| run.has_quotas),
+        code("hide failed jobs", Sabotage::HideFailedJobs, 50)
+            .only_if(|run| run.lasting_fault() == LastingFault::Job),
+        code("keep the failures of jobs", Sabotage::KeepFailures, 50)
+            .only_if(|run| run.lasting_fault() == LastingFault::Job),
+        code("forget failed reads", Sabotage::ForgetFailedReads, 50)
+            .only_if(|run| run.lasting_fault() == LastingFault::UnreadableSector),
+        in_tiering("ignore a failed deletion", Sabotage::IgnoreFailedDeletion, 50).only_if(|run| {
+            let deletion = Some(BucketOperation::Delete);
+            matches!(run.lasting_fault(), LastingFault::Bucket(it) if it.operation == deletion)
+        }),
         in_mirrors("follow a diverged source", Sabotage::FollowDivergedSource, 300)
             .only_if(|run| run.mirrors.damage == Some(TopicDamage::LostRecords)),
         in_mirrors("trust the gaps of a source", Sabotage::TrustGaps, 300)

@@ -9,6 +9,7 @@
 //! | `convergence` | the stable state at the end |
 //! | `features`, `link` | how the clients of the next row run beside the others |
 //! | `access`, `groups`, `mirrors`, `recreation`, `tiering`, `undo` | ACLs; KIP-848 and share groups; a second site; a recreated topic; tiered topics; mistakes |
+//! | `health` | a lasting fault in a cluster at rest, and what health says about it |
 //! | `disaster` | a recovery from the loss of the quorum, at the end of some runs |
 
 mod access;
@@ -19,6 +20,7 @@ mod faults;
 mod features;
 mod frame_order;
 mod groups;
+mod health;
 mod link;
 mod logs;
 mod mirrors;
@@ -332,7 +334,11 @@ impl World {
         while !self.is_over {
             self.next_step().await?;
         }
-        if self.profile.has_disaster && self.coverage.count(Branch::Healed) > 0 {
+        if self.coverage.count(Branch::Healed) == 0 {
+            return Ok(());
+        }
+        self.check_health().await?;
+        if self.profile.has_disaster {
             self.run_disaster().await?;
         }
         Ok(())

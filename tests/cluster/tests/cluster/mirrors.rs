@@ -1,6 +1,7 @@
 //! Two simulated clusters. The target has a mirror of the topic `orders` of the source.
 
 mod copies;
+mod failing_jobs;
 mod promotion;
 
 use std::io;
@@ -65,23 +66,7 @@ fn with_sites(settings: &[(&str, &str)], test: impl AsyncFn(Sites)) {
 fn with_distant_sites(round_trip: Duration, settings: &[(&str, &str)], test: impl AsyncFn(Sites)) {
     for seed in seeds() {
         println!("seed {seed}");
-        varve_test::run(async {
-            let way_back = WayBack::default();
-            let servers = [0, 1, 2].map(|machine| format!("{}:{KAFKA_PORT}", host(machine)));
-            let west = Client::builder(&servers.join(",")).dial_with(way_back.clone()).seed(seed);
-            let source = TestCluster::builder().seed(seed).source("west", west).start().await;
-            let target = TestCluster::builder().seed(seed + 1_000);
-            let target = target.source("east", source.distant_client(round_trip)).start().await;
-            way_back.0.set(target.simulation().dialer()).unwrap();
-            let client = source.client().await;
-            let topic = NewTopic::new("orders").partitions(1);
-            let topic =
-                settings.iter().fold(topic, |topic, (name, value)| topic.config(*name, *value));
-            client.admin().create_topic(topic).await.unwrap();
-            let producer = client.producer().build().await.unwrap();
-            let admin = target.client().await.admin();
-            test(Sites { source, target, client, producer, admin }).await;
-        });
+        varve_test::run(async { test(Sites::start(seed, round_trip, settings).await).await });
     }
 }
 
@@ -104,6 +89,23 @@ async fn offset(admin: &Admin, spec: OffsetSpec) -> i64 {
 }
 
 impl Sites {
+    async fn start(seed: u64, round_trip: Duration, settings: &[(&str, &str)]) -> Self {
+        let way_back = WayBack::default();
+        let servers = [0, 1, 2].map(|machine| format!("{}:{KAFKA_PORT}", host(machine)));
+        let west = Client::builder(&servers.join(",")).dial_with(way_back.clone()).seed(seed);
+        let source = TestCluster::builder().seed(seed).source("west", west).start().await;
+        let target = TestCluster::builder().seed(seed + 1_000);
+        let target = target.source("east", source.distant_client(round_trip)).start().await;
+        way_back.0.set(target.simulation().dialer()).unwrap();
+        let client = source.client().await;
+        let topic = NewTopic::new("orders").partitions(1);
+        let topic = settings.iter().fold(topic, |topic, (name, value)| topic.config(*name, *value));
+        client.admin().create_topic(topic).await.unwrap();
+        let producer = client.producer().build().await.unwrap();
+        let admin = target.client().await.admin();
+        Self { source, target, client, producer, admin }
+    }
+
     async fn order(&self, action: MirrorAction) {
         assert_eq!(self.admin.manage_mirrors(None, &request(action)).await.unwrap().findings, []);
     }

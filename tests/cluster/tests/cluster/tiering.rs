@@ -38,7 +38,9 @@ use varve_protocol::vocabulary::{
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::spawn::executor;
 use varve_test::simulation::call;
-use varve_test::{BrokerId, BucketFaults, SimBucket, TestCluster, TestClusterBuilder};
+use varve_test::{
+    BrokerId, BucketFaults, BucketOperation, SimBucket, TestCluster, TestClusterBuilder,
+};
 use varve_tier::{NewSegment, RemotePartition, RemoteReader, Store, TierLimits};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -496,9 +498,9 @@ fn aborted_records_stay_hidden_across_segments() {
         it.fail_over().await;
         it.set(ConfigResource::Cluster, &[("remote.backup.interval.ms", "3600000")]).await.unwrap();
         sleep(3 * SECOND).await;
-        let before = it.cluster.bucket().request_count("get");
+        let before = it.cluster.bucket().request_count(BucketOperation::Get);
         assert_eq!(it.fetch(16).await.aborted_transactions.unwrap().len(), 1);
-        let count = it.cluster.bucket().request_count("get") - before;
+        let count = it.cluster.bucket().request_count(BucketOperation::Get) - before;
         assert!(count <= 4, "a manifest, a page, an index and a block, but {count} requests");
         assert_eq!(it.read().await, numbers(0..40));
     });
@@ -648,13 +650,15 @@ fn many_partitions_advance_with_a_small_cache() {
             .consumer("readers")
             .subscribe(["wide"])
             .auto_offset_reset(OffsetReset::Earliest);
-        let (mut consumer, gets) =
-            (consumer.build().await.unwrap(), it.cluster.bucket().request_count("get"));
+        let (mut consumer, gets) = (
+            consumer.build().await.unwrap(),
+            it.cluster.bucket().request_count(BucketOperation::Get),
+        );
         for _ in 0..3 * COUNT {
             timeout(10 * SECOND, consumer.recv()).await.unwrap().unwrap().unwrap();
         }
         assert!(
-            it.cluster.bucket().request_count("get") - gets >= COUNT as u64,
+            it.cluster.bucket().request_count(BucketOperation::Get) - gets >= COUNT as u64,
             "the records were local"
         );
     });

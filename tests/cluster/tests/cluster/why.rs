@@ -735,7 +735,7 @@ fn a_mirror_of_a_lost_source() {
         source.cluster.brokers().into_iter().for_each(|broker| source.cluster.crash(broker));
         sleep(6 * MINUTE).await;
         mirror.expect(&[Question::Partition, Question::Group], "mirror-retrying", "east").await;
-        mirror.expect(&[Question::Doctor], "warning", "no offsets of groups").await;
+        mirror.expect(&[Question::Doctor], "warning", "cannot follow the source").await;
     });
 }
 

@@ -20,7 +20,6 @@ use varve_test::invariants::{CheckResult, Invariants, Violation, violated};
 use varve_test::simulation::WALL_MS;
 
 use super::link::{Link, Run, SECOND};
-use super::workloads::applications::Applications;
 use super::{World, access, index_of};
 use crate::profile::Fault;
 
@@ -37,8 +36,6 @@ type Records = BTreeMap<(i32, i64), String>;
 
 impl World {
     pub(super) async fn run_disaster(&mut self) -> CheckResult {
-        self.has_clients = false;
-        self.applications = Applications::new(&self.profile);
         let broker = self.machines[0].broker.as_ref().expect("the cluster is at rest");
         let voters = broker.metadata().status.membership.voters.clone();
         let acknowledged = Arc::new(Mutex::new(Some(Records::new())));

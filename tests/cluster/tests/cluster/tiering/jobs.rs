@@ -58,9 +58,9 @@ impl Scene {
     /// Starts one job that applies `limits` to the records 0..5 and uploads 5..10. It blocks before
     /// its first write, because the previous upload still counts against the rate.
     async fn block_upload(&self, limits: &[(&str, &str)]) {
+        self.set_cluster(UPLOAD_RATE, "1").await;
         self.upload_first_records().await;
         self.until_remote().await;
-        self.set_cluster(UPLOAD_RATE, "1").await;
         self.set_topic(&[(COPY_DISABLE, "true")]).await.unwrap();
         self.send(5..10).await;
         sleep(2 * SECOND).await;
@@ -84,7 +84,7 @@ impl Scene {
         self.upload_first_records().await;
         sleep(SECOND).await;
         self.set_latency(SECOND * 9 / 10);
-        let gets = || self.cluster.bucket().request_count("get");
+        let gets = || self.cluster.bucket().request_count(BucketOperation::Get);
         let before = gets();
         self.set_topic(&[("local.retention.ms", "0")]).await.unwrap();
         // One request can be the controller's read of the newest backup.
@@ -207,9 +207,9 @@ fn garbage_and_old_backups_stay_while_cleanup_is_paused() {
     check(&[], async |scene| {
         scene.upload_first_records().await;
         sleep(SECOND).await;
-        let deletes = scene.cluster.bucket().request_count("delete");
+        let deletes = scene.cluster.bucket().request_count(BucketOperation::Delete);
         scene.leave_garbage_while_paused().await;
-        assert_eq!(scene.cluster.bucket().request_count("delete"), deletes);
+        assert_eq!(scene.cluster.bucket().request_count(BucketOperation::Delete), deletes);
         scene.set_cluster(PAUSED, "false").await;
         wait_until(|| scene.objects(".segment").is_empty()).await;
     });
@@ -221,7 +221,7 @@ fn a_collection_deletes_no_segments_if_cleanup_is_paused_while_it_plans() {
         scene.upload_first_records().await;
         let segments = scene.objects(".segment");
         scene.leave_garbage_while_paused().await;
-        let deletes = || scene.cluster.bucket().request_count("delete");
+        let deletes = || scene.cluster.bucket().request_count(BucketOperation::Delete);
         let before = deletes();
         scene.set_latency(SECOND / 5);
         scene.set_cluster(PAUSED, "false").await;

@@ -393,7 +393,7 @@ fn a_collection_deletes_nothing_if_a_list_is_missing_or_belongs_to_another_name(
                 log.bucket.tamper(&path, content);
                 let collection = Collection { name: NAME, oldest: Some(log.at.log) };
                 assert!(log.open().collect(collection).await.is_err(), "{path}");
-                assert_eq!(log.bucket.request_count("delete"), 0);
+                assert_eq!(log.bucket.request_count(BucketOperation::Delete), 0);
             }
         }
     });

@@ -136,7 +136,8 @@ fn only_a_few_searches_by_time_read_at_once() {
         let reader = Arc::new(RemoteReader::new(store, executor(), MemoryBudget::unlimited()));
         reader.read(&at, Offset(0), 1).await.unwrap();
         bucket.set_faults(BucketFaults { latency: SECOND, ..Default::default() });
-        let (before, mut searches) = (bucket.request_count("get"), tokio::task::JoinSet::new());
+        let (before, mut searches) =
+            (bucket.request_count(BucketOperation::Get), tokio::task::JoinSet::new());
         for epoch in 1..=8 {
             let reader = Arc::clone(&reader);
             let at = RemotePartition { leader_epoch: LeaderEpoch(epoch), ..at };
@@ -145,7 +146,10 @@ fn only_a_few_searches_by_time_read_at_once() {
             });
         }
         sleep(SECOND / 4).await;
-        assert_eq!(bucket.request_count("get") - before, TierLimits::default().searches_max as u64);
+        assert_eq!(
+            bucket.request_count(BucketOperation::Get) - before,
+            TierLimits::default().searches_max as u64
+        );
         for found in searches.join_all().await {
             assert_eq!(found.unwrap().unwrap().offset, Offset(0));
         }
@@ -178,9 +182,9 @@ fn a_sequential_reader_gets_several_blocks_with_one_request() {
         };
         assert!(failed_offsets().await.is_empty());
         assert!(
-            bucket.request_count("get") <= 32,
+            bucket.request_count(BucketOperation::Get) <= 32,
             "{} for 128 blocks",
-            bucket.request_count("get")
+            bucket.request_count(BucketOperation::Get)
         );
         let (path, bytes) =
             bucket.objects().into_iter().find(|it| it.0.ends_with(".segment")).unwrap();
@@ -228,11 +232,11 @@ fn a_lookup_among_a_million_segments_needs_three_requests() {
             at.log = upload.finish(Offset(SEGMENTS)).await.unwrap();
         }
         for offset in [0, 1_023, 1_024, 654_321, SEGMENTS - 1].map(Offset) {
-            let before = bucket.request_count("get");
+            let before = bucket.request_count(BucketOperation::Get);
             let (batches, _) = open().download(&at, offset).await.unwrap();
             assert_eq!(BatchHeader::parse(&batches).unwrap().base_offset, offset);
             assert!(
-                bucket.request_count("get") - before <= 3 + 1,
+                bucket.request_count(BucketOperation::Get) - before <= 3 + 1,
                 "the last request is for the records"
             );
         }
