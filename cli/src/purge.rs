@@ -94,7 +94,10 @@ async fn topic_of(admin: &Admin, arguments: &PurgeArgs) -> Option<String> {
 }
 
 /// For `--purge`. All purges are committed before the first wait, because the user may end the command.
-pub(crate) async fn erase(admin: &Admin, targets: &[PurgeTarget]) -> Result<(), CliError> {
+pub(crate) async fn begin(
+    admin: &Admin,
+    targets: &[PurgeTarget],
+) -> Result<Vec<PurgeState>, CliError> {
     let mut states = Vec::new();
     for target in targets {
         states.push(admin.purge(target).await.map_err(|error| {
@@ -102,6 +105,11 @@ pub(crate) async fn erase(admin: &Admin, targets: &[PurgeTarget]) -> Result<(), 
                 .help("the records are deleted, but not erased; run varve purge --topic TOPIC")
         })?);
     }
+    Ok(states)
+}
+
+/// Waits until the purges are complete.
+pub(crate) async fn finish(admin: &Admin, states: Vec<PurgeState>) -> Result<(), CliError> {
     let mut last = None;
     for state in states {
         last = Some(wait(admin, state).await?);

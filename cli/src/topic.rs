@@ -402,8 +402,10 @@ async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(
             Err(error) => statuses.failed(name, &error),
         }
     }
+    // Whoever has seen the result may end the command.
+    let purges = purge::begin(&admin, &purged).await;
     let printed = statuses.print(&arguments.output);
-    purge::erase(&admin, &purged).await?;
+    purge::finish(&admin, purges?).await?;
     printed?;
     print_hint(&admin, &names).await;
     Ok(())
@@ -472,11 +474,11 @@ async fn trim_prefix(
     if !has_failed {
         table.drop_last_column();
     }
+    let purged = (arguments.purge && !ends.is_empty())
+        .then(|| PurgeTarget::Prefix { topic: arguments.topic.clone(), ends });
+    let purges = purge::begin(&admin, purged.as_slice()).await;
     let printed = table.print(&arguments.output);
-    if arguments.purge && !ends.is_empty() {
-        purge::erase(&admin, &[PurgeTarget::Prefix { topic: arguments.topic.clone(), ends }])
-            .await?;
-    }
+    purge::finish(&admin, purges?).await?;
     printed?;
     if has_failed {
         return Err(CliError::reported(super::exit::EXIT_FAILED));

@@ -50,6 +50,10 @@ async fn purge(
     let has_former_topics = match &scope {
         // The purge has begun, so its topic is known, although nothing may be left of it.
         PurgeScope::Topic { .. } if validate_only && applied_index > 0 => true,
+        // A user who interrupts a slow search would be left with a deletion that is not purged.
+        PurgeScope::Topic { name } if !validate_only && is_deleted(&image, name) => {
+            broker.remote.url().is_some()
+        }
         PurgeScope::Topic { name } => {
             may_have_former_topics(&broker.jobs.tiering, &context.gate.caller.owner(), name).await
         }
@@ -59,6 +63,10 @@ async fn purge(
     let change = Purge { scope, checked_end, has_former_topics, validate_only };
     let purged = context.metadata(broker).submit(change).await;
     purged.map_err(PurgeError::Change).flatten().map_err(|error| rejected(&error))
+}
+
+fn is_deleted(image: &MetadataImage, name: &str) -> bool {
+    image.topic(name).is_none() && image.history().deletions_of(name).next().is_some()
 }
 
 fn rejected(error: &PurgeError) -> Denial {
