@@ -43,6 +43,9 @@ const TOPIC_RESOURCE: i8 = 2;
 const DESCRIBED_TOPICS_MAX: usize = 500;
 /// The last version of Fetch that has the names of topics.
 const FETCH_BY_NAME_VERSION_MAX: i16 = 12;
+/// A source that throttles one fetch more often, or longer, counts as failing.
+const THROTTLES_MAX: usize = 4;
+const THROTTLE_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// Why an attempt to read the source has failed. A later one may succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -387,6 +390,15 @@ impl Link {
             false => i16::MAX,
         };
         let mut response = self.connection.request(&request, version_max).await?;
+        // Above a quota, Kafka responds without partitions.
+        for _ in 0..THROTTLES_MAX {
+            if response.throttle_time_ms <= 0 || !response.responses.is_empty() {
+                break;
+            }
+            let throttle = Duration::from_millis(response.throttle_time_ms.unsigned_abs().into());
+            tokio::time::sleep(throttle.min(THROTTLE_TIME_MAX)).await;
+            response = self.connection.request(&request, version_max).await?;
+        }
         checked(response.error_code, ())?;
         let found = response.responses.iter_mut().flat_map(|topic| {
             let by_id = names.get(&topic.topic_id).filter(|_| topic.topic.is_empty());

@@ -1,6 +1,7 @@
 //! Each job of the runner fails in turn, in a cluster with a mirror, a bucket and a purge.
 
 use varve_client::PurgeTarget;
+use varve_client::quota::{EntityName, QuotaEntity, QuotaKey};
 use varve_controller::overview::Problem;
 use varve_inspect::gather::gather;
 
@@ -92,6 +93,26 @@ fn a_job_of_the_controller_and_its_failure_end_with_the_term() {
         let next = sites.target.controller().unwrap();
         assert_ne!(next, former);
         sites.until_health(|problems| failed_on(problems, ACTIVITY) == [next.0]).await;
+    });
+}
+
+#[test]
+fn a_quota_at_the_source_is_no_failure() {
+    with_sites(&[], async |sites| {
+        let all = QuotaEntity { client_id: EntityName::Default, ..QuotaEntity::default() };
+        let quota = [(QuotaKey::ConsumerByteRate, Some(5_000.0))];
+        sites.client.admin().alter_quotas(&all, &quota).await.unwrap();
+        for _ in 0..20 {
+            sites.producer.send(ProducerRecord::new("orders", vec![7; 10_000])).await.unwrap();
+        }
+        sites.order(MirrorAction::Start).await;
+        let has_all = |partitions: &[MirrorPartition]| {
+            partitions[0].progress.as_ref().is_some_and(|progress| {
+                assert_eq!(progress.failure, None);
+                progress.end.0 == 20
+            })
+        };
+        sites.wait_for("the copy", has_all).await;
     });
 }
 
