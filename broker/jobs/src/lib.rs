@@ -71,6 +71,7 @@ static JOBS: &[Entry] = &[
     Entry::of::<tiering::probe::Probe>(),
     Entry::of::<tiering::requests::ServeReplicas>(),
     Entry::of::<tiering::set_aside::RemoveSetAside>(),
+    Entry::of::<tiering::timeouts::WatchTimeouts>(),
     Entry::of::<tiering::uploads::Upload>(),
     Entry::of::<undo::erasure::EraseLocally>(),
     Entry::of::<undo::expiry::Expire>(),

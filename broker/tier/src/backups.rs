@@ -379,7 +379,8 @@ impl Store {
             }
         }
         for number in numbers.into_iter().filter(|number| *number < oldest) {
-            self.delete(&backup_path(number)).await?;
+            let path = backup_path(number);
+            retry(|| self.delete(&path)).await?;
         }
         Ok((oldest..=newest).collect())
     }
@@ -447,8 +448,8 @@ impl Store {
         };
         let directory = directory_of(&name);
         let version_max = oldest.map_or(u64::MAX, |log| log.manifest.version);
-        let names =
-            BTreeSet::from_iter(self.list(&directory, 2 * live.len() + UNEXPECTED_NAMES).await?);
+        let expected = 2 * live.len() + UNEXPECTED_NAMES;
+        let names = BTreeSet::from_iter(retry(|| self.list(&directory, expected)).await?);
         let is_garbage = |id: ObjectId| {
             id.version <= version_max
                 && !live.contains(&id)
@@ -457,7 +458,8 @@ impl Store {
         let garbage = names.iter().filter(|name| parse_object(name).is_some_and(is_garbage));
         let garbage: Vec<_> = garbage.map(|name| format!("{directory}/{name}")).collect();
         for paths in garbage.chunks(DELETIONS_MAX) {
-            try_join_all(paths.iter().map(|path| self.delete(path)).collect::<Vec<_>>()).await?;
+            try_join_all(paths.iter().map(|path| retry(|| self.delete(path))).collect::<Vec<_>>())
+                .await?;
         }
         Ok(())
     }

@@ -112,6 +112,7 @@ struct Cloud {
 
 impl Bucket for Cloud {
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>, mode: PutMode) -> BucketFuture<'a, ()> {
+        let creates = mode == PutMode::Create;
         let mode = match mode {
             PutMode::Overwrite => object_store::PutMode::Overwrite,
             PutMode::Create => object_store::PutMode::Create,
@@ -125,11 +126,13 @@ impl Bucket for Cloud {
                 ));
             }
             let payload = PutPayload::from_iter(parts);
-            self.store
-                .put_opts(&Path::from(path), payload, mode.into())
-                .await
-                .map(drop)
-                .map_err(explain)
+            self.store.put_opts(&Path::from(path), payload, mode.into()).await.map(drop).map_err(
+                |error| match error {
+                    // Other requests get the same status, for example in a disabled container.
+                    object_store::Error::AlreadyExists { .. } if creates => BucketError::Exists,
+                    error => explain(error),
+                },
+            )
         })
     }
 
@@ -157,6 +160,12 @@ impl Bucket for Cloud {
 
     fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
         Box::pin(async move {
+            if let Some(directory) = self.root.as_ref().map(|root| root.join(directory)) {
+                return match spawn::blocking(move || list_files(&directory)).await {
+                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+                    listed => listed.map_err(|error| BucketError::Failed(error.to_string())),
+                };
+            }
             let listed =
                 self.store.list_with_delimiter(Some(&Path::from(directory))).await.map_err(|cause| match explain(cause) {
                     // A missing directory is just empty.
@@ -193,6 +202,13 @@ impl Bucket for Cloud {
             }
         })
     }
+}
+
+/// `LocalFileSystem` leaves out the entries that it fails to examine, so a purge would miss them.
+fn list_files(directory: &std::path::Path) -> std::io::Result<Vec<String>> {
+    let names = std::fs::read_dir(directory)?
+        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.filter(|name| !name.as_ref().is_ok_and(|name| name.contains('#'))).collect()
 }
 
 /// A write to a directory goes to `NAME#NUMBER` first, which no listing shows. Also makes all earlier
@@ -237,7 +253,6 @@ fn explain(error: object_store::Error) -> BucketError {
             BucketError::Failed("the bucket does not exist; create it first".to_owned())
         }
         object_store::Error::NotFound { .. } => BucketError::NotFound,
-        object_store::Error::AlreadyExists { .. } => BucketError::Exists,
         error => {
             // Only the innermost error says what is wrong with a connection.
             let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
@@ -281,6 +296,18 @@ mod tests {
         std::fs::remove_dir(directory.path()).unwrap();
         assert!(bucket.put("p/object", Vec::new(), PutMode::Overwrite).await.is_err());
         assert!(!directory.path().exists());
+    }
+
+    #[tokio::test]
+    async fn a_listing_has_the_files_that_cannot_be_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let bucket = open_bucket(&format!("file://{}", directory.path().display())).unwrap();
+        assert_eq!(bucket.list("p").await.unwrap(), [""; 0]);
+        let objects = directory.path().join("p");
+        std::fs::create_dir(&objects).unwrap();
+        std::fs::write(objects.join("unfinished#1"), "").unwrap();
+        std::os::unix::fs::symlink("on a lost disk", objects.join("object")).unwrap();
+        assert_eq!(bucket.list("p").await.unwrap(), ["object"]);
     }
 
     #[test]

@@ -34,8 +34,10 @@ pub struct Schedule {
     wanted_sequence: u64,
     /// The highest sequence that this controller has written.
     written_sequence: u64,
-    /// The time of the newest backup. `None` until this controller has looked at the bucket.
+    /// The time of the newest backup, once this controller has written one or has found a sufficient one.
     written_at: Option<TimestampMs>,
+    /// The same, once it has found any.
+    newest_at: Option<TimestampMs>,
     has_failed_probe: bool,
     /// The number of a lost newest backup, and of the one that the bucket has instead.
     loss: Option<(u64, u64)>,
@@ -185,6 +187,7 @@ impl Schedule {
             wanted_sequence: 0,
             written_sequence: 0,
             written_at: None,
+            newest_at: None,
             has_failed_probe: false,
             loss: None,
             wanted_cut: 0,
@@ -220,9 +223,10 @@ impl Schedule {
         self.written_sequence >= sequence
     }
 
+    /// The time of the newest backup, if this controller knows it.
     #[must_use]
-    pub fn written_at(&self) -> Option<TimestampMs> {
-        self.written_at
+    pub fn newest_at(&self) -> Option<TimestampMs> {
+        self.newest_at
     }
 
     /// Whether the controller must look at the newest backup, and call [`Self::choose_backup`].
@@ -238,6 +242,7 @@ impl Schedule {
         newest: Option<&Backup>,
         has_used: bool,
     ) -> BackupStep {
+        self.newest_at = newest.map(|newest| newest.written_at);
         let Some(newest) = newest else {
             return if has_used { BackupStep::Refuse } else { BackupStep::Claim };
         };
@@ -266,6 +271,7 @@ impl Schedule {
     pub fn on_backup_written(&mut self, before: &BucketRecord, sequence: u64, at: TimestampMs) {
         self.written_sequence = self.written_sequence.max(sequence);
         self.written_at = Some(at);
+        self.newest_at = Some(at);
         if !before.problem.is_empty() {
             self.want_audit();
         }

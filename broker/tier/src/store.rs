@@ -10,7 +10,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteCommit, RemoteLog};
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
+use varve_runtime::clock;
 use varve_runtime::metrics::Counter;
 use varve_sabotage::{self as sabotage, Sabotage};
 
@@ -199,6 +200,8 @@ pub struct Store {
     writes: Arc<()>,
     /// How often the deadline for a path has doubled. Held for a lookup or an insertion.
     slow_paths: Mutex<BTreeMap<String, u32>>,
+    /// By [`Operation`]: when the last request has ended, if that was a timeout. Held for one entry.
+    timeouts: Mutex<[Option<MonotonicMs>; 4]>,
     /// The newest backup in the last listing.
     pub(crate) seen_backup: Mutex<Option<u64>>,
 }
@@ -230,6 +233,7 @@ impl Store {
             lookups: Semaphore::new(LOOKUPS_MAX),
             writes: Arc::default(),
             slow_paths: Mutex::default(),
+            timeouts: Mutex::default(),
             seen_backup: Mutex::default(),
         }
     }
@@ -304,6 +308,16 @@ impl Store {
         self.request(Operation::Delete, directory, Size::Known(0), request).await
     }
 
+    /// An operation whose last request has timed out, so recently that its retry may still wait.
+    #[must_use]
+    pub fn silent_operation(&self) -> Option<&'static str> {
+        let age_ms_max = self.limits.request_timeout.as_millis() as i64 * 5 / 4;
+        let now = clock::monotonic();
+        let is_recent = |at: MonotonicMs| now - at <= age_ms_max;
+        let index = self.timeouts.lock().iter().position(|at| at.is_some_and(is_recent))?;
+        Some(TierMetrics::OPERATIONS[index])
+    }
+
     async fn request<T>(
         &self,
         kind: Operation,
@@ -322,7 +336,9 @@ impl Store {
         self.metrics.requests[kind as usize].increment();
         let result =
             tokio::time::timeout(timeout, request).await.unwrap_or(Err(BucketError::TimedOut));
-        if matches!(size, Size::Estimated(_)) && matches!(result, Err(BucketError::TimedOut)) {
+        let is_timeout = matches!(result, Err(BucketError::TimedOut));
+        self.timeouts.lock()[kind as usize] = is_timeout.then(clock::monotonic);
+        if matches!(size, Size::Estimated(_)) && is_timeout {
             self.double_deadline(path, doublings);
         }
         result.map_err(|source| {

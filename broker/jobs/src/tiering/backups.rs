@@ -7,7 +7,6 @@ use varve_controller::{BeginBackup, ChangeError, SetBucketOwner};
 use varve_metadata::MetadataImage;
 use varve_protocol::ErrorCode;
 use varve_protocol::backoff::Backoff;
-use varve_protocol::vocabulary::TimestampMs;
 use varve_tier::backups::OwnerError;
 use varve_tier::schedule::BackupStep;
 
@@ -25,7 +24,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct WriteBackups {
     bucket: Arc<OpenBucket>,
     schedule: SharedSchedule,
-    started_at: TimestampMs,
 }
 
 impl Job for WriteBackups {
@@ -37,19 +35,14 @@ impl Job for WriteBackups {
     const STEP_TIME_MAX: Duration = Duration::from_mins(5);
 
     fn start(bucket: Arc<OpenBucket>, _: Controller) -> Self {
-        let started_at = bucket.tiering.metadata.now().wall;
-        Self { schedule: bucket.tiering.schedule(), bucket, started_at }
+        Self { schedule: bucket.tiering.schedule(), bucket }
     }
 
     async fn step(&mut self) -> Result<Progress, Failure> {
         let OpenBucket { tiering, tier, .. } = &*self.bucket;
         let image = tiering.metadata.committed();
         let facts = tiering.facts(&image, &tier.url);
-        let (written_at, is_due) =
-            self.schedule.read(|schedule| (schedule.written_at(), schedule.is_backup_due(&facts)));
-        let age_ms = facts.now.0 - written_at.unwrap_or(self.started_at).0;
-        tiering.state.backup_age_ms.set(age_ms.max(0).unsigned_abs());
-        if !is_due {
+        if !self.schedule.read(|schedule| schedule.is_backup_due(&facts)) {
             return Ok(Progress::Idle);
         }
         let Err(error) = self.write_backup().await else { return Ok(Progress::Idle) };
@@ -102,12 +95,6 @@ impl WriteBackups {
             self.schedule.change(|schedule| schedule.on_collection_due(number, listed));
         }
         Ok(())
-    }
-}
-
-impl Drop for WriteBackups {
-    fn drop(&mut self) {
-        self.bucket.tiering.state.backup_age_ms.set(0);
     }
 }
 

@@ -114,6 +114,10 @@ impl CollectGarbage {
         for (collection, outcome) in &outcomes {
             self.schedule.change(|schedule| schedule.on_collected(*collection, outcome.is_ok()));
         }
+        // The next step repeats the others.
+        if outcomes.iter().any(|(_, outcome)| outcome.is_ok()) {
+            return Ok(());
+        }
         let errors =
             outcomes.into_iter().filter_map(|(it, outcome)| Some((it.name, outcome.err()?)));
         let Some((name, error)) = errors.min_by_key(|(_, error)| error.is_damage()) else {

@@ -3,7 +3,7 @@
 //!
 //! | place | modules |
 //! |---|---|
-//! | each broker | `opening` starts the other jobs; `uploads` and `uploader`; `requests` and `downloads`; `set_aside`; `manifests` |
+//! | each broker | `opening` starts the other jobs; `uploads` and `uploader`; `requests` and `downloads`; `set_aside`; `manifests`; `timeouts` |
 //! | leaders and the controller | `erasure` |
 //! | the controller | `backups`, `cuts`, `audits`, `garbage`, `probe` |
 //! | requests | `administration`, `restore`, `topic_restore`, `report` |
@@ -27,6 +27,7 @@ mod restore;
 mod restore_state;
 mod scope;
 pub(crate) mod set_aside;
+pub(crate) mod timeouts;
 mod topic_restore;
 mod turns;
 mod uploader;

@@ -10,6 +10,7 @@ use varve_protocol::vocabulary::{Offset, PartitionIndex};
 use varve_runtime::clock;
 use varve_runtime::metrics::{Exposition, Kind, seconds};
 use varve_tier::TierMetrics;
+use varve_tier::schedule::Schedule;
 
 use super::backups::WriteBackups;
 use super::scope::Tiering;
@@ -177,8 +178,9 @@ impl Tiering {
     }
 
     /// The other brokers do not know these figures, so they have no samples.
-    #[expect(clippy::disallowed_methods, reason = "exports metrics")]
     fn write_controller_metrics(&self, out: &mut Exposition) {
+        let now = self.metadata.now().wall;
+        let newest_at = self.schedule().read(Schedule::newest_at);
         for (name, help, value) in [
             (
                 "varve_remote_damaged_partitions",
@@ -187,8 +189,8 @@ impl Tiering {
             ),
             (
                 "varve_remote_backup_age_seconds",
-                "On the controller: the time since the last backup of the metadata.",
-                self.remote.url().map(|_| seconds(self.state.backup_age_ms.value())),
+                "On the controller: the time since the last backup of the metadata, once it has seen one.",
+                newest_at.map(|at| seconds((now.0 - at.0).max(0).unsigned_abs())),
             ),
             (
                 "varve_remote_backup_overdue_seconds",

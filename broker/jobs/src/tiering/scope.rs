@@ -51,8 +51,6 @@ pub(crate) struct TieringState {
     /// Of the partitions that this broker leads: what waits for its upload, and for how long it is overdue.
     pub(super) lag_bytes: Gauge,
     pub(super) overdue_ms: Gauge,
-    /// While this broker is the controller: the time since the last backup.
-    pub(super) backup_age_ms: Gauge,
 }
 
 /// The cluster's bucket, until another one is configured. Its jobs run on the thread of the bucket.

@@ -86,6 +86,7 @@ fn the_next_backup_follows_the_newest_one_in_the_bucket() {
         assert_eq!(schedule.choose_backup(&facts(&bucket()), Some(&newest), true), expected);
         assert_eq!(schedule.is_backup_due(&facts(&bucket())), expected != BackupStep::Skip);
         assert_eq!(schedule.is_audited(), is_audited, "backup {number}");
+        assert_eq!(schedule.newest_at(), Some(ago(age_ms)));
     }
     for (newest_backup, expected) in [(8, 10), (9, 13)] {
         assert_eq!(number_after_loss(&BucketRecord { newest_backup, ..bucket() }, KEPT), expected);
@@ -103,7 +104,7 @@ fn only_a_bucket_that_was_never_used_may_be_empty() {
 fn a_request_a_loss_or_a_problem_makes_a_backup_due() {
     let mut schedule = Schedule::new(KEPT);
     schedule.on_backup_written(&bucket(), 20, NOW);
-    assert_eq!(schedule.written_at(), Some(NOW));
+    assert_eq!(schedule.newest_at(), Some(NOW));
     assert!(!schedule.is_backup_due(&facts(&bucket())));
     assert!(schedule.is_backup_due(&facts(&troubled())));
     assert!(schedule.is_backup_due(&Facts { url: "s3://other", ..facts(&bucket()) }));
@@ -149,7 +150,7 @@ fn another_bucket_inherits_only_the_requests() {
     schedule.want_cut(1);
     let step = schedule.choose_audit(21, std::iter::empty()).unwrap();
     schedule.on_bucket_replaced();
-    assert_eq!((schedule.written_at(), garbage(&schedule)), (None, None));
+    assert_eq!((schedule.newest_at(), garbage(&schedule)), (None, None));
     assert!(schedule.has_written(20));
     schedule.on_backup_written(&bucket(), 20, NOW);
     assert!(schedule.is_backup_due(&facts(&bucket())));
@@ -281,9 +282,9 @@ fn deleted(number: i32) -> Collection {
 fn collect(schedule: &mut Schedule, number: u64, plan: &[Collection]) -> Vec<Collection> {
     schedule.on_collection_due(number, Some(BTreeSet::new()));
     schedule.on_garbage_planned(number, plan.to_vec());
-    let Some(GarbageStep::Delete(step)) = garbage(&schedule) else { return Vec::new() };
+    let Some(GarbageStep::Delete(step)) = garbage(schedule) else { return Vec::new() };
     step.iter().for_each(|collection| schedule.on_collected(*collection, true));
-    assert_eq!(garbage(&schedule), None);
+    assert_eq!(garbage(schedule), None);
     step
 }
 

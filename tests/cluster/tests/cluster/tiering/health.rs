@@ -1,7 +1,9 @@
 //! Health follows the results of reads from the bucket.
 
+use varve_client::PurgeTarget;
 use varve_inspect::gather::gather;
 use varve_inspect::{Facts, why_partition};
+use varve_test::Refusal;
 
 use super::*;
 
@@ -59,5 +61,23 @@ fn a_read_beyond_the_end_is_no_fault_of_the_cluster() {
         assert_eq!(scene.fetch(1_000).await.error_code, ErrorCode::OffsetOutOfRange.code());
         sleep(10 * SECOND).await;
         assert!(gather(&scene.admin).await.unwrap().overview.health().is_healthy());
+    });
+}
+
+#[test]
+fn a_purge_begins_at_once_and_is_reported_while_the_bucket_does_not_respond() {
+    varve_test::run(async {
+        let scene = Scene::start(TestCluster::builder()).await;
+        scene.set(ConfigResource::Cluster, &[("remote.storage.url", URL)]).await.unwrap();
+        scene.admin.create_topic(NewTopic::new(TOPIC).partitions(1)).await.unwrap();
+        sleep(2 * SECOND).await;
+        let refusal = Refusal { operation: Some(BucketOperation::List), hangs: true };
+        scene.cluster.bucket().set_refusal(Some(refusal));
+        scene.admin.delete_topic(TOPIC).await.unwrap();
+        let target = PurgeTarget::Topic(TOPIC.to_owned());
+        timeout(SECOND, scene.admin.purge(&target)).await.unwrap().unwrap();
+        sleep(35 * SECOND).await;
+        let reasons = gather(&scene.admin).await.unwrap().overview.health().reasons();
+        assert!(reasons.iter().any(|it| it.ends_with("cannot reach the bucket")), "{reasons:?}");
     });
 }
