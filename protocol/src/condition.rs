@@ -332,7 +332,10 @@ impl fmt::Display for Condition {
                 }
                 match deleted_by {
                     0 => write!(f, "; see `varve why partition {topic}/{partition}`"),
-                    id => write!(f, "; that topic is deleted, and `varve purge {id}` gives it up"),
+                    id => write!(
+                        f,
+                        "; that topic is deleted; if `varve txn list` shows no open transaction, `varve purge {id}` gives it up"
+                    ),
                 }
             }
             Self::LostRecordsInBackup { topic, partition, number } => {
