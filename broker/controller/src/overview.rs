@@ -775,7 +775,10 @@ mod tests {
         partitions[0].min_insync_domains = 3;
         let mut overview = ClusterOverview::new(controller, brokers, voters, partitions);
         assert_eq!(overview.health().under_min_isr, ["t/0"]);
-        assert_eq!(overview.health().warnings, [], "two racks allow nothing better");
+        assert!(
+            matches!(overview.health().warnings[..], [Warning::UnattainableMinimum { .. }]),
+            "two racks allow no better voters"
+        );
         let rack = Some("r4".to_owned());
         overview.brokers.push(BrokerOverview { id: 4, rack, ..BrokerOverview::default() });
         assert!(

@@ -149,7 +149,7 @@ fn the_upgrade_commands_name_a_broker_that_needs_the_migration() {
     expect(&folder, &format!("storage migrate --bucket {BUCKET}"), 0, &[]);
     let addresses = free_addresses(3);
     let voters = voters_setting((1..).zip(&addresses));
-    let settings = [("cd", folder.path().to_str().unwrap())];
+    let settings = [("cd", folder.path().to_str().unwrap()), ("security.mode", "\"report\"")];
     let starting = [(1, addresses[0]), (2, addresses[1])].map(|(id, address)| {
         begin_member(&folder.path().join(format!("broker-{id}")), id, address, &voters, &settings)
     });

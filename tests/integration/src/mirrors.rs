@@ -75,7 +75,7 @@ fn a_topic_is_checked_copied_and_verified() {
     wait_for("the halt", PATIENCE, || (varve(&target, "mirror status", "").0 == 10).then_some(()));
     check(&target, "mirror status", 10, "lead to another cluster");
     check(&target, "cluster events", 0, "mirror halted");
-    check(&target, "cluster health", 0, "the mirror orders has halted");
+    check(&target, "cluster health", 10, "the mirror orders has halted");
     assert!(page(&target).contains("correct the file of the source"), "{}", page(&target));
     assert_eq!(target.metric(r#"varve_mirror_partitions{source="east",state="halted"}"#), 1);
 }

@@ -471,6 +471,8 @@ fn a_missed_abort_marker_halts() {
         transaction.send(ProducerRecord::new("orders", "aborted").key("one")).await.unwrap();
         sleep(2 * SECOND).await;
         sites.order(MirrorAction::Pause).await;
+        // A fetch that waits at the source could still bring the marker.
+        sleep(SECOND).await;
         transaction.abort().await.unwrap();
         sites.compact().await;
         let transaction = producer.begin().await.unwrap();

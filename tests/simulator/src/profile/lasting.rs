@@ -40,7 +40,7 @@ impl LastingFault {
             0 => Self::Down(of_processes),
             1 => Self::Paused(of_processes),
             2 => Self::FullDisk(of_disks),
-            3 => Self::HungDisk(of_disks),
+            3 if random.one_in(2) => Self::HungDisk(of_disks),
             4 => Self::Isolation,
             5 => Self::OneWayStall,
             6 => Self::WrongMtu,

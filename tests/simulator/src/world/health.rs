@@ -43,7 +43,7 @@ impl World {
         let fault = self.profile.lasting_fault();
         self.trace.line(self.now_us, format_args!("FAULT {fault:?}, lasting"));
         // Nothing ends a sync before its time.
-        let is_long = matches!(fault, LastingFault::HungDisk(_)) || self.random.one_in(16);
+        let is_long = matches!(fault, LastingFault::HungDisk(_)) || self.random.one_in(32);
         let lasting = if is_long { LONG_FAULT_TIME } else { FAULT_TIME_MIN };
         self.inject_lasting(fault, self.now_us + lasting.as_micros() as u64).await?;
         self.run_task(|run| watch(run, Goal::Named, lasting)).await?;

@@ -47,7 +47,7 @@ enum Resource {
 
 /// What `varve cluster health` prints.
 enum Report {
-    Gathered(ClusterOverview, ClusterHealth),
+    Gathered(ClusterOverview, Box<ClusterHealth>),
     /// No broker serves clients, and they have said why.
     BrokerFaults,
     /// It is not green, but names nothing.
@@ -113,7 +113,7 @@ impl Report {
             match gather(&client.admin()).await {
                 Ok(gathered) => {
                     let health = gathered.overview.health();
-                    Self::Gathered(gathered.overview, health)
+                    Self::Gathered(gathered.overview, Box::new(health))
                 }
                 Err(error) => Self::Failed(error.to_string()),
             }
