@@ -121,22 +121,25 @@ impl<'a, F: DiskFile> HeaderScan<'a, F> {
 }
 
 pub(crate) trait ScanSource {
-    /// Fills the buffer from `position` on.
-    fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<()>;
+    /// Fills the buffer from `position` on. Returns how many of its bytes are stored.
+    fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize>;
 }
 
 impl<F: DiskFile> ScanSource for F {
     /// Returns zeros after the end of the file. A segment that has lost its end then looks like any
     /// other corrupt one.
-    fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+    fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
         match self.read_at(position, buffer) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 let len = self.len()?.saturating_sub(position).min(buffer.len() as u64);
                 let (stored, missing) = buffer.split_at_mut(usize::try_from(len).expect("bounded"));
                 missing.fill(0);
-                if stored.is_empty() { Ok(()) } else { self.read_at(position, stored) }
+                if !stored.is_empty() {
+                    self.read_at(position, stored)?;
+                }
+                Ok(stored.len())
             }
-            read => read,
+            read => read.map(|()| buffer.len()),
         }
     }
 }
@@ -154,6 +157,8 @@ pub(crate) struct CheckedScan<'a, F: ScanSource> {
     buffer: Vec<u8>,
     /// The range of the file that `buffer` contains.
     buffered: Range<u64>,
+    /// The end of the file, once a read has met it.
+    stored_end: u64,
     /// The size of the next read.
     chunk: u64,
     /// The disk could not read the next batch.
@@ -174,7 +179,17 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
         }
         let buffer = Vec::new();
         let buffered = position..position;
-        Self { file, position, end, ahead_end: end, buffer, buffered, chunk, has_read_error: false }
+        Self {
+            file,
+            position,
+            end,
+            ahead_end: end,
+            buffer,
+            buffered,
+            stored_end: u64::MAX,
+            chunk,
+            has_read_error: false,
+        }
     }
 
     /// Like [`Self::new`], if only the batches up to about `ahead_end` are needed. Uses the
@@ -194,6 +209,7 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
             ahead_end,
             buffer,
             buffered,
+            stored_end: u64::MAX,
             chunk: CHUNK,
             has_read_error: false,
         }
@@ -255,7 +271,8 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
             crc = crc32c::crc32c_append(crc, bytes);
             at += count as u64;
         }
-        let is_intact = crc == header.crc;
+        // Most batches end with a zero, so the CRC does not show that the file has lost it.
+        let is_intact = crc == header.crc && end <= self.stored_end;
         if is_intact {
             self.position = end;
         }
@@ -273,7 +290,13 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
             if self.buffer.len() < len_bytes {
                 self.buffer.resize(len_bytes, 0);
             }
-            if let Err(error) = self.file.fill(at, &mut self.buffer[..len_bytes]) {
+            let filled = self.file.fill(at, &mut self.buffer[..len_bytes]);
+            if let Ok(stored) = filled
+                && stored < len_bytes
+            {
+                self.stored_end = self.stored_end.min(at + stored as u64);
+            }
+            if let Err(error) = filled {
                 self.buffered = at..at;
                 if len_bytes > count {
                     // The error may concern only later bytes.

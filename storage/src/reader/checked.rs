@@ -115,7 +115,7 @@ struct Source<'a, F> {
 }
 
 impl<F: DiskFile> ScanSource for Source<'_, F> {
-    fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+    fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some(read_ahead) = &self.read_ahead {
             read_ahead.borrow_mut().load(self.file, position..position + buffer.len() as u64);
         }

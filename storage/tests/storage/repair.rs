@@ -114,6 +114,22 @@ fn the_seal_of_another_segment_hides_no_records() {
     }
 }
 
+/// Regression: the batch passed its checksum, so it was not repaired, and reads of it failed forever.
+#[test]
+fn a_batch_that_has_lost_only_its_last_zero_is_repaired() {
+    let fixture = Fixture::filled();
+    let whole = read_all(&fixture.reader(0));
+    assert_eq!(whole[1].last(), Some(&0));
+    let disk = fixture.disk.after_power_cut(1);
+    let (path, starts) = &batches_of(&disk)[0];
+    let mut shard = open(&disk);
+    disk.shorten(path, starts[2] as usize - 1);
+    maintain(&mut shard).unwrap();
+    assert_eq!(log(&mut shard).wanted_copies(), [Offset(10)]);
+    repair(&mut shard, &whole).unwrap();
+    assert!(read_all(&log(&mut shard).reader()) == whole);
+}
+
 /// Regression: a read error was returned to clients forever.
 #[test]
 fn an_unreadable_sector_is_repaired_like_a_corrupt_one() {

@@ -79,7 +79,7 @@ impl<F: DiskFile> OpenReplayed<'_, F> {
 }
 
 impl<F: DiskFile> ScanSource for OpenReplayed<'_, F> {
-    fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+    fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let size = |len: u64| usize::try_from(len).expect("within the buffer");
         let end = position + buffer.len() as u64;
         let file_len = self.file.as_ref().map_or(Ok(0), DiskFile::len)?;
@@ -96,6 +96,7 @@ impl<F: DiskFile> ScanSource for OpenReplayed<'_, F> {
                 buffer[size(from - position)..size(to - position)].copy_from_slice(found);
             }
         }
-        Ok(())
+        let patched_end = self.patches.iter().map(|(at, bytes)| at + bytes.len() as u64).max();
+        Ok(size(file_len.max(patched_end.unwrap_or(0)).clamp(position, end) - position))
     }
 }
