@@ -66,7 +66,7 @@ async fn purge(
 }
 
 fn is_deleted(image: &MetadataImage, name: &str) -> bool {
-    image.topic(name).is_none() && image.history().deletions_of(name).next().is_some()
+    image.topic(name).is_none() && image.history().deletions_of(name).any(|it| it.is_kept())
 }
 
 fn rejected(error: &PurgeError) -> Denial {
