@@ -102,7 +102,8 @@ fn find_bug(name: &str) -> Result<Bug, String> {
 
 fn run_one(seed: u64, arguments: &Arguments) -> ExitCode {
     let (keeps_lines, bug, length) = (arguments.trace, arguments.bug, arguments.length());
-    let options = RunOptions { keeps_lines, bug, length, only: arguments.only };
+    let options =
+        RunOptions { keeps_lines, bug, length, only: arguments.only, ends_at_rest: false };
 
     let outcome = simulate(seed, options);
     for line in &outcome.lines {

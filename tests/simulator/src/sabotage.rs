@@ -17,6 +17,8 @@ pub struct Bug {
     pub seeds_max: u64,
     /// The feature that reveals the bug.
     pub scenario: Scenario,
+    /// Whether only the lasting fault at the end of a run reveals it.
+    pub is_of_health: bool,
     component: Component,
     /// Whether a run with this profile is likely to reveal the bug. The search skips other seeds.
     is_relevant: fn(&Profile) -> bool,
@@ -34,7 +36,14 @@ enum Component {
 }
 
 const fn bug(name: &'static str, component: Component, seeds_max: u64) -> Bug {
-    Bug { name, seeds_max, scenario: Scenario::Main, component, is_relevant: |_| true }
+    Bug {
+        name,
+        seeds_max,
+        scenario: Scenario::Main,
+        is_of_health: false,
+        component,
+        is_relevant: |_| true,
+    }
 }
 
 const fn code(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
@@ -57,6 +66,10 @@ const fn in_groups(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bu
 
 const fn in_tiering(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
     code(name, sabotage, seeds_max).in_scenario(Scenario::Tiering)
+}
+
+const fn in_health(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
+    Bug { is_of_health: true, ..code(name, sabotage, seeds_max) }
 }
 
 const fn in_mirrors(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
@@ -290,16 +303,18 @@ impl Bug {
             .only_if(|run| run.fills_disks_with_kept),
         code("trust the free space of a disk", Sabotage::TrustFreeSpace, 50)
             .only_if(|run| run.has_quotas),
-        code("hide failed jobs", Sabotage::HideFailedJobs, 50)
+        in_health("hide failed jobs", Sabotage::HideFailedJobs, 50)
             .only_if(|run| run.lasting_fault() == LastingFault::Job),
-        code("keep the failures of jobs", Sabotage::KeepFailures, 50)
+        in_health("keep the failures of jobs", Sabotage::KeepFailures, 50)
             .only_if(|run| run.lasting_fault() == LastingFault::Job),
-        code("forget failed reads", Sabotage::ForgetFailedReads, 50)
+        in_health("forget failed reads", Sabotage::ForgetFailedReads, 50)
             .only_if(|run| run.lasting_fault() == LastingFault::UnreadableSector),
-        in_tiering("ignore a failed deletion", Sabotage::IgnoreFailedDeletion, 50).only_if(|run| {
-            let deletion = Some(BucketOperation::Delete);
-            matches!(run.lasting_fault(), LastingFault::Bucket(it) if it.operation == deletion)
-        }),
+        in_health("ignore a failed deletion", Sabotage::IgnoreFailedDeletion, 50)
+            .in_scenario(Scenario::Tiering)
+            .only_if(|run| {
+                let deletion = Some(BucketOperation::Delete);
+                matches!(run.lasting_fault(), LastingFault::Bucket(it) if it.operation == deletion)
+            }),
         in_mirrors("follow a diverged source", Sabotage::FollowDivergedSource, 300)
             .only_if(|run| run.mirrors.damage == Some(TopicDamage::LostRecords)),
         in_mirrors("trust the gaps of a source", Sabotage::TrustGaps, 300)

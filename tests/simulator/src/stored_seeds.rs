@@ -125,7 +125,8 @@ impl Target {
     /// # Errors
     /// If the seed fails without a deliberate bug.
     pub fn replay(self, seed: u64) -> Result<Option<Finding>, FailedSeed> {
-        let options = RunOptions { only: self.scenario(), ..RunOptions::default() };
+        let ends_at_rest = !matches!(self, Self::Bug(bug) if bug.is_of_health);
+        let options = RunOptions { only: self.scenario(), ends_at_rest, ..RunOptions::default() };
         let run_intact = || {
             let outcome = simulate(seed, options);
             match outcome.violation {
@@ -147,7 +148,7 @@ impl Target {
     }
 
     /// Returns the first seed from `from` on that shows this target, within [`Self::seeds_max`].
-    /// If a `former` seed has shown it, every second seed has that profile instead.
+    /// If a `former` seed has shown it, three further seeds with that profile precede each one.
     ///
     /// # Errors
     /// If a seed fails without a deliberate bug.
@@ -160,7 +161,9 @@ impl Target {
             .filter(is_relevant)
             .zip(1..=self.seeds_max())
             .flat_map(|(seed, turn)| {
-                [former.map(|former| former + turn * PROFILE_PERIOD), Some(seed)]
+                let similar =
+                    |back| former.map(|former| former + (3 * turn - back) * PROFILE_PERIOD);
+                [similar(2), similar(1), similar(0), Some(seed)]
             })
             .flatten()
             .find_map(|seed| self.replay(seed).transpose())

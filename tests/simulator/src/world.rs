@@ -212,6 +212,8 @@ pub struct RunOptions {
     pub length: Length,
     /// Gives the run this feature, and no other.
     pub only: Option<Scenario>,
+    /// Leaves out the lasting fault, unless a disaster follows it. That changes no earlier event.
+    pub ends_at_rest: bool,
 }
 
 /// Runs a seed.
@@ -222,7 +224,7 @@ pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
         let profile = Profile::of(seed, options.length, options.only);
         let mut world = World::new(seed, profile, SimBucket::new(seed), options);
         world.logs = options.keeps_lines.then(Logs::collect);
-        let ran = world.run().await;
+        let ran = world.run(options.ends_at_rest).await;
         outcome(world, ran.err())
     });
     varve_test::run(async { LocalSet::new().run_until(run).await })
@@ -330,11 +332,12 @@ impl World {
         world
     }
 
-    async fn run(&mut self) -> CheckResult {
+    async fn run(&mut self, ends_at_rest: bool) -> CheckResult {
         while !self.is_over {
             self.next_step().await?;
         }
-        if self.coverage.count(Branch::Healed) == 0 {
+        if self.coverage.count(Branch::Healed) == 0 || (ends_at_rest && !self.profile.has_disaster)
+        {
             return Ok(());
         }
         self.check_health().await?;
