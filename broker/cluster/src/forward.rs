@@ -93,7 +93,7 @@ impl Forwarder {
         Forwarder { peers, metadata, turns, catch_up: Arc::default() }
     }
 
-    /// Waits until a client may forward a request of this size. `None` after [`FORWARD_TIMEOUT`].
+    /// Waits until a client may forward a request of this size. `None` after `FORWARD_TIMEOUT`.
     pub async fn turn(&self, owner: &Owner, bytes: usize) -> Option<Permit> {
         self.turns.acquire(owner, bytes).await
     }

@@ -7,7 +7,7 @@
 //! - `publisher`: creates logs, publishes the image and responds to requests once changes are
 //!   committed. `reconcile`: makes logs and image agree when the broker starts.
 //! - `event_log`: the latest changes, for operators.
-//! - [`handle`]: access for the rest of the broker. [`start`]: opens the metadata and starts it.
+//! - `handle`: access for the rest of the broker. `start`: opens the metadata and starts it.
 //!
 //! Every broker has the log and applies it. The quorum's leader is the controller and decides
 //! changes; see [`varve_controller`]. Source: Kafka's KRaft (KIP-500, KIP-631).

@@ -37,7 +37,7 @@ pub struct MetadataPublisher {
 pub struct HostReady {
     /// Creates the logs.
     pub host: Arc<dyn PartitionHost>,
-    /// Receives the result of [`reconcile`].
+    /// Receives the result of `reconcile`.
     pub reconciled: oneshot::Sender<Result<Reconciled, ReconcileError>>,
 }
 

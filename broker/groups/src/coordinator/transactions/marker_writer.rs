@@ -30,7 +30,7 @@ use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
 /// repeats a marker that timed out, which has no further effect.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The name or the [address](address_of) of a topic, and the index of a partition.
+/// The name or the address (`address_of`) of a topic, and the index of a partition.
 pub type PartitionName = (String, i32);
 
 const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
