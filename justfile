@@ -101,11 +101,10 @@ suite name *options:
 simulate seeds="1000" *options:
     cargo run --profile simulate -p varve-simulator -- --seeds {{seeds}} {{options}}
 
-# Runs the stored seed of each deliberate bug and each rare branch, with the build of the tests
+# Runs the stored seed of each deliberate bug and each rare branch
 [positional-arguments]
 sabotages *options:
-    cargo build --profile test --workspace --bins --tests
-    "${CARGO_TARGET_DIR:-target}/debug/simulate" --sabotages replay "$@"
+    cargo run --profile simulate -p varve-simulator -- --sabotages replay "$@"
 
 # Replaces the stored seeds that no longer show their bug or branch
 [positional-arguments]
