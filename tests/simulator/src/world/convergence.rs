@@ -260,13 +260,20 @@ impl World {
     fn ejected_broker(&mut self) -> Option<String> {
         let image = &self.invariants.newest.image;
         let ejected = image.brokers().find(|broker| broker.ejected_for.is_some())?;
-        // The longest quiet period needs more ejections than a short run has.
-        if self.profile.faults_us > CONVERGENCE_US_MAX {
-            let quiet_until_us = self.convergence.healed_us + QUIET_MS_MAX.unsigned_abs() * 1_000;
-            let until_us = self.now_us.min(quiet_until_us) + CONVERGENCE_US_MAX;
+        if self.may_be_quiet_since(self.convergence.healed_us) {
+            let until_us = self.now_us + CONVERGENCE_US_MAX;
             self.convergence.until_us = self.convergence.until_us.max(until_us);
         }
         Some(format!("{} is ejected for {:?}", ejected.id, ejected.ejected_for))
+    }
+
+    /// Whether a broker may still be ejected for a fault that has ended at this time. The longest quiet period needs
+    /// more ejections than a short run has.
+    ///
+    /// docs/explanation/sick-brokers.md: "Each further ejection doubles this time, up to 160 s."
+    pub(crate) fn may_be_quiet_since(&self, healed_us: u64) -> bool {
+        self.profile.faults_us > CONVERGENCE_US_MAX
+            && self.now_us <= healed_us + QUIET_MS_MAX.unsigned_abs() * 1_000
     }
 
     /// Checks the offsets of all groups.

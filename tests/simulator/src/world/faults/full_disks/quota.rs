@@ -30,7 +30,8 @@ pub(super) enum Progress {
     #[default]
     Preparing,
     Limited(BrokerId, Quota),
-    Lifted(BrokerId),
+    /// With the time at which the quota was lifted.
+    Lifted(BrokerId, u64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,10 +59,16 @@ impl World {
                 _ => self.probe(tp, 1),
             },
             Progress::Limited(id, quota) => self.await_takeover(tp, id, quota, leader)?,
-            Progress::Lifted(id) => {
+            Progress::Lifted(id, lifted_us) => {
                 let guard = self.machines[index_of(id)].disk.space_guard();
-                if is_whole && !guard.refuses(AppendOrigin::Client) {
+                let has_room = !guard.refuses(AppendOrigin::Client);
+                if is_whole && has_room {
                     return Ok(true);
+                }
+                let known = self.invariants.newest.image.broker(id);
+                let is_ejected = known.is_some_and(|broker| broker.ejected_for.is_some());
+                if has_room && is_ejected && self.may_be_quiet_since(lifted_us) {
+                    self.full_disks.since_us = self.now_us;
                 }
                 self.check_wait("a broker returns once its disk has room", id)?;
             }
@@ -84,7 +91,7 @@ impl World {
             disk.set_capacity(None);
             disk.set_inodes_max(None);
             disk.hide_limits(false);
-            self.advance_quota(Progress::Lifted(id));
+            self.advance_quota(Progress::Lifted(id, self.now_us));
             return Ok(());
         }
         // Other users of the quota take what the broker frees.
