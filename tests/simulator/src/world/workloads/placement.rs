@@ -14,4 +14,6 @@ pub(crate) struct Placement {
     balanced: Option<(u64, u64)>,
     /// The numbers of replicas of the topic, of brokers that are not drained, and of pinned partitions.
     requested: (Option<usize>, usize, usize),
+    /// The replicas that the internal topics lacked at the last check.
+    lacking_count: usize,
 }

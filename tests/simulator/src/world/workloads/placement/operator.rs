@@ -19,6 +19,8 @@ use crate::world::workloads::administrator::{BROKER_RESOURCE, TOPIC};
 /// It is created after the faults, on the same brokers for all partitions.
 const PINNED_TOPIC: &str = "pinned";
 const PINNED_PARTITIONS: i32 = 5;
+/// The controller adds replicas to internal topics up to this number.
+const INTERNAL_REPLICAS_MAX: usize = 3;
 
 impl World {
     /// Returns whether the operator has requested a change.
@@ -140,7 +142,10 @@ impl World {
             partitions(&newest.image).filter(|partition| partition.is_pinned).count();
         let requested = (count, serving_count, pinned_count);
         let is_requested = std::mem::replace(&mut self.placement.requested, requested) != requested;
-        if !is_calm || is_requested || self.full_disks.is_under_way() {
+        // The controller gives an internal topic the replicas back that a request has removed.
+        let lacking = lacking_internal_replicas(&newest.image);
+        let has_grown = lacking < std::mem::replace(&mut self.placement.lacking_count, lacking);
+        if !is_calm || is_requested || has_grown || self.full_disks.is_under_way() {
             self.placement.balanced = None;
         }
         if self.placement.balanced.is_some_and(|(_, count)| count != newest.move_count) {
@@ -226,6 +231,13 @@ fn imbalance(image: &MetadataImage) -> Option<String> {
         }
     }
     None
+}
+
+fn lacking_internal_replicas(image: &MetadataImage) -> usize {
+    let internal = image.topics().filter(|topic| topic.is_internal);
+    let counts =
+        internal.flat_map(|topic| &topic.partitions).map(|it| it.target_replicas().count());
+    counts.map(|count| INTERNAL_REPLICAS_MAX.saturating_sub(count)).sum()
 }
 
 fn partitions(image: &MetadataImage) -> impl Iterator<Item = &PartitionImage> {
