@@ -4,7 +4,7 @@
 //!   partition that cannot be written or read, a job, a bucket that refuses requests, or a mirror without a source.
 //! - A cluster without faults becomes healthy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -58,6 +58,7 @@ pub(super) async fn watch(run: Run, goal: Goal, time_min: Duration) -> CheckResu
     let cluster = &run.cluster;
     let began = cluster.now();
     let mut failing_since = BTreeMap::new();
+    let mut unnamed = BTreeSet::new();
     loop {
         // A failure counts only if it was there before and after the report.
         let report = Report::of(cluster).await;
@@ -65,16 +66,22 @@ pub(super) async fn watch(run: Run, goal: Goal, time_min: Duration) -> CheckResu
         let failures = failures(&run).await;
         failing_since.retain(|resource, _| failures.contains_key(resource));
         let mut is_reached = goal == Goal::Named || report.is_healthy();
+        let unnamed_before = std::mem::take(&mut unnamed);
         for (resource, error) in failures {
             let since = *failing_since.entry(resource.clone()).or_insert(cluster.now());
             if report.names(&resource) {
                 continue;
             }
             is_reached = false;
-            if reported_at >= since + PATIENCE {
+            if reported_at < since + PATIENCE {
+                continue;
+            }
+            // One report can fall between the end of a failure and the short one that follows its repair.
+            if unnamed_before.contains(&resource) {
                 let what = format!("{resource:?}: {error}; health: {}", report.summary());
                 return violated("health names what has failed for a minute", what);
             }
+            unnamed.insert(resource);
         }
         if is_reached && reported_at >= began + time_min {
             return Ok(());
