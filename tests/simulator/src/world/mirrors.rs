@@ -16,7 +16,7 @@ mod model;
 mod operator;
 mod site;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -38,6 +38,7 @@ struct MirrorRun {
     plan: MirrorPlan,
     /// Whether an operator makes backups of the run's own cluster.
     backs_up: bool,
+    has_started_mirrors: Cell<bool>,
     east: Site,
     west: Site,
     random: RefCell<Random>,
@@ -63,7 +64,8 @@ impl World {
             let other = Site::new(plan.own_site.other(), other).await;
             let [east, west] = if own.id == SiteId::East { [own, other] } else { [other, own] };
             let random = RefCell::new(random);
-            let run = MirrorRun { plan, backs_up, east, west, random, model: RefCell::default() };
+            let (has_started_mirrors, model) = Default::default();
+            let run = MirrorRun { plan, backs_up, has_started_mirrors, east, west, random, model };
             Box::pin(run.play()).await
         }
     }
@@ -102,6 +104,10 @@ impl MirrorRun {
         };
         tokio::select! {
             biased;
+            () = self.until_name_is_taken() => {
+                self.end_faults().await;
+                Ok(())
+            }
             failed = invariants::watch(self) => failed,
             failed = self.consume() => failed,
             result = last_steps => result,

@@ -1,6 +1,8 @@
 //! The commands of `varve mirror`. Each is killed at random moments, and repeated until it succeeds.
 
 use std::error::Error;
+use std::future::poll_fn;
+use std::task::Poll;
 
 use tokio::time::timeout;
 use varve_client::manage_mirrors::{ManageMirrorsRequest, MirrorAction};
@@ -18,6 +20,21 @@ impl MirrorRun {
     pub(super) async fn start_mirrors(&self) {
         self.pause(0..=3_000).await;
         order(&self.west, &request(MirrorAction::Start, &TOPICS)).await;
+        self.has_started_mirrors.set(true);
+    }
+
+    /// An arbitrary request can turn `auto.create.topics.enable` on. An early producer of west then creates an
+    /// ordinary topic, and its mirror is rightly refused. The attempts of [`Self::start_mirrors`] wake this.
+    pub(super) async fn until_name_is_taken(&self) {
+        let is_taken = || {
+            let Some(image) = self.west.cluster.newest_image() else { return false };
+            TOPICS.iter().filter_map(|name| image.topic(name)).any(|topic| !topic.is_mirror())
+        };
+        poll_fn(|_| match !self.has_started_mirrors.get() && is_taken() {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        })
+        .await;
     }
 
     /// Makes west writable.
