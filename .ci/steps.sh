@@ -9,7 +9,7 @@ export VARVE_TEST_PEERS=required
 tools=${VARVE_TEST_CACHE:-$HOME/.cache/varve-tests}/tools
 export PATH=$PATH:$tools/bin
 
-# This build runs seeds more than twice as fast as that of the tests, which pays for it after 600 seeds.
+# This build runs seeds about twice as fast as the build of the tests.
 simulate() { cargo run --quiet --profile simulate -p varve-simulator -- "$@"; }
 
 # Installs a Debian package, unless its program exists.

@@ -64,7 +64,8 @@ impl World {
             let other = Site::new(plan.own_site.other(), other).await;
             let [east, west] = if own.id == SiteId::East { [own, other] } else { [other, own] };
             let random = RefCell::new(random);
-            let (has_started_mirrors, model) = Default::default();
+            let has_started_mirrors = Cell::new(false);
+            let model = RefCell::default();
             let run = MirrorRun { plan, backs_up, has_started_mirrors, east, west, random, model };
             Box::pin(run.play()).await
         }

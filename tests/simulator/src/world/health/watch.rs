@@ -76,7 +76,7 @@ pub(super) async fn watch(run: Run, goal: Goal, time_min: Duration) -> CheckResu
             if reported_at < since + PATIENCE {
                 continue;
             }
-            // One report can fall between the end of a failure and the short one that follows its repair.
+            // Writes can fail again briefly after a repair, so a single green report may be right.
             if unnamed_before.contains(&resource) {
                 let what = format!("{resource:?}: {error}; health: {}", report.summary());
                 return violated("health names what has failed for a minute", what);

@@ -142,7 +142,7 @@ impl World {
             partitions(&newest.image).filter(|partition| partition.is_pinned).count();
         let requested = (count, serving_count, pinned_count);
         let is_requested = std::mem::replace(&mut self.placement.requested, requested) != requested;
-        // The controller gives an internal topic the replicas back that a request has removed.
+        // If a request removes replicas of an internal topic, the controller adds them again.
         let lacking = lacking_internal_replicas(&newest.image);
         let has_grown = lacking < std::mem::replace(&mut self.placement.lacking_count, lacking);
         if !is_calm || is_requested || has_grown || self.full_disks.is_under_way() {
@@ -235,8 +235,9 @@ fn imbalance(image: &MetadataImage) -> Option<String> {
 
 fn lacking_internal_replicas(image: &MetadataImage) -> usize {
     let internal = image.topics().filter(|topic| topic.is_internal);
-    let counts =
-        internal.flat_map(|topic| &topic.partitions).map(|it| it.target_replicas().count());
+    let counts = internal
+        .flat_map(|topic| &topic.partitions)
+        .map(|partition| partition.target_replicas().count());
     counts.map(|count| INTERNAL_REPLICAS_MAX.saturating_sub(count)).sum()
 }
 
