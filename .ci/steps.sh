@@ -4,13 +4,12 @@
 # one step in `background`, which then runs beside the later ones with the lowest priority.
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never} CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} DEBIAN_FRONTEND=noninteractive
+# Simulated clusters run faster if each crate is optimised as a whole. Only a rebuild takes longer.
+export CARGO_PROFILE_TEST_CODEGEN_UNITS=1
 # A test that needs a missing program fails instead of being skipped.
 export VARVE_TEST_PEERS=required
 tools=${VARVE_TEST_CACHE:-$HOME/.cache/varve-tests}/tools
 export PATH=$PATH:$tools/bin
-
-# This build runs seeds about twice as fast as the build of the tests.
-simulate() { cargo run --quiet --profile simulate -p varve-simulator -- "$@"; }
 
 # Installs a Debian package, unless its program exists.
 need_package() {

@@ -11,7 +11,7 @@ use varve_simulator::Scenario;
 use varve_simulator::clock;
 use varve_simulator::sabotage::Bug;
 use varve_simulator::seeds::{SeedsOptions, Summary};
-use varve_simulator::stored_seeds::{FailedSeed, Finding, StoredSeeds, Target};
+use varve_simulator::stored_seeds::{FailedSeed, Finding, IntactRuns, StoredSeeds, Target};
 use varve_simulator::{Length, Outcome, RunOptions, seeds, simulate, spawn};
 use varve_test::coverage::Branch;
 
@@ -216,10 +216,11 @@ fn check_targets(mode: SabotageMode, arguments: &Arguments) -> ExitCode {
     let is_wanted = |target: &Target| arguments.bug.is_none_or(|bug| bug.name == target.name());
     let targets: Vec<_> = Target::all().filter(is_wanted).collect();
     let failures = AtomicUsize::new(0);
+    let intact = IntactRuns::default();
     spawn::for_each(arguments.threads, targets.iter(), |&target| {
         let began = clock::now();
         let name = target.name();
-        match check_target(target, mode, arguments.from, &stored) {
+        match check_target(target, mode, arguments.from, &stored, &intact) {
             Ok(Finding { seed, invariant }) => {
                 let by = invariant.map(|name| format!(" violates \"{name}\"")).unwrap_or_default();
                 println!(
@@ -243,6 +244,7 @@ fn check_target(
     mode: SabotageMode,
     from: u64,
     stored: &Mutex<StoredSeeds>,
+    intact: &IntactRuns,
 ) -> Result<Finding, String> {
     let describe = |FailedSeed { seed, invariant }| {
         let replay = replay_command(seed, Length::Short, target.scenario());
@@ -250,14 +252,14 @@ fn check_target(
     };
     let seed = stored.lock().get(target).filter(|_| mode != SabotageMode::Search);
     if let Some(seed) = seed
-        && let Some(finding) = target.replay(seed).map_err(describe)?
+        && let Some(finding) = target.replay(seed, intact).map_err(describe)?
     {
         return Ok(finding);
     }
     if mode == SabotageMode::Replay {
         return Err("no stored seed shows it; run `just update-seeds`".to_owned());
     }
-    let finding = target.search(from, seed).map_err(describe)?.ok_or_else(|| {
+    let finding = target.search(from, seed, intact).map_err(describe)?.ok_or_else(|| {
         format!(
             "none of {} seeds shows it; a fault or an invariant may have become weaker",
             target.seeds_max()

@@ -18,7 +18,7 @@ const UNDO_DEFAULT_MS: u64 = 86_400_000;
 const UNDO_SHORT_MS: u64 = 3_000;
 
 /// Restricts a run to one feature, so that its bugs are quick to find.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Scenario {
     /// The clients and faults of the seed, without any of the features below.
     Main,

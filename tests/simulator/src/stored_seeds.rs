@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::{Arc, OnceLock};
 
-use varve_test::coverage::Branch;
+use parking_lot::Mutex;
+use varve_test::coverage::{Branch, Coverage};
 
 use crate::profile::{Length, PROFILE_PERIOD, Profile, Scenario, SiteId, Timestamps};
 use crate::sabotage::Bug;
@@ -88,6 +90,34 @@ pub struct FailedSeed {
     pub invariant: &'static str,
 }
 
+/// The runs without a deliberate bug. Many targets have the same seed, and a seed always gives the same result.
+#[derive(Debug, Default)]
+pub struct IntactRuns(Mutex<BTreeMap<RunKey, Arc<OnceLock<IntactResult>>>>);
+
+type IntactResult = Result<Coverage, FailedSeed>;
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RunKey {
+    seed: u64,
+    only: Option<Scenario>,
+    ends_at_rest: bool,
+}
+
+impl IntactRuns {
+    fn result(&self, seed: u64, options: RunOptions) -> IntactResult {
+        let key = RunKey { seed, only: options.only, ends_at_rest: options.ends_at_rest };
+        let known = Arc::clone(self.0.lock().entry(key).or_default());
+        let run = || {
+            let outcome = simulate(seed, options);
+            match outcome.violation {
+                Some(violation) => Err(FailedSeed { seed, invariant: violation.invariant }),
+                None => Ok(outcome.coverage),
+            }
+        };
+        known.get_or_init(run).clone()
+    }
+}
+
 impl Target {
     pub fn all() -> impl Iterator<Item = Self> {
         Branch::RARE.map(Self::Branch).into_iter().chain(Bug::ALL.iter().copied().map(Self::Bug))
@@ -124,16 +154,10 @@ impl Target {
     ///
     /// # Errors
     /// If the seed fails without a deliberate bug.
-    pub fn replay(self, seed: u64) -> Result<Option<Finding>, FailedSeed> {
+    pub fn replay(self, seed: u64, intact: &IntactRuns) -> Result<Option<Finding>, FailedSeed> {
         let ends_at_rest = !matches!(self, Self::Bug(bug) if bug.is_of_health);
         let options = RunOptions { only: self.scenario(), ends_at_rest, ..RunOptions::default() };
-        let run_intact = || {
-            let outcome = simulate(seed, options);
-            match outcome.violation {
-                Some(violation) => Err(FailedSeed { seed, invariant: violation.invariant }),
-                None => Ok(outcome.coverage),
-            }
-        };
+        let run_intact = || intact.result(seed, options);
         match self {
             Self::Bug(bug) => {
                 let outcome = simulate(seed, RunOptions { bug: Some(bug), ..options });
@@ -152,7 +176,12 @@ impl Target {
     ///
     /// # Errors
     /// If a seed fails without a deliberate bug.
-    pub fn search(self, from: u64, former: Option<u64>) -> Result<Option<Finding>, FailedSeed> {
+    pub fn search(
+        self,
+        from: u64,
+        former: Option<u64>,
+        intact: &IntactRuns,
+    ) -> Result<Option<Finding>, FailedSeed> {
         let seeds = from..from.saturating_add(SEARCH_RANGE);
         let is_relevant =
             |seed: &u64| self.is_relevant(&Profile::of(*seed, Length::Short, self.scenario()));
@@ -166,7 +195,7 @@ impl Target {
                 [similar(2), similar(1), similar(0), Some(seed)]
             })
             .flatten()
-            .find_map(|seed| self.replay(seed).transpose())
+            .find_map(|seed| self.replay(seed, intact).transpose())
             .transpose()
     }
 
