@@ -8,6 +8,7 @@ use varve_client::{
 use varve_inspect::history::{describe, has_lost_room, last_removal, undo_state};
 use varve_inspect::impact::Impact;
 use varve_inspect::timestamp;
+use varve_inspect::undone::{check_records, returning_topic};
 use varve_inspect::units::span;
 
 use crate::clock;
@@ -115,7 +116,8 @@ pub(crate) async fn undo(
         _ => None,
     });
     let checked = admin.undo(&undo.clone().validate_only(true)).await;
-    if checked.map_err(|error| explain(error, event.as_ref()))?.was_undone {
+    let checked = checked.map_err(|error| explain(error, event.as_ref()))?;
+    if checked.was_undone {
         print_text(&format!("Operation {id} is already undone."))?;
         print_remaining(&admin, topic).await;
         return Ok(());
@@ -126,8 +128,11 @@ pub(crate) async fn undo(
         None => Impact::default(),
     };
     // A replaced topic is named, and can return too.
-    let is_wide =
-        impact.has_running_consumers() || (replaced.is_none() && impact.may_lose_records());
+    let is_wide = impact.has_running_consumers()
+        || (replaced.is_none() && impact.may_lose_records())
+        || !checked.new_readers.is_empty();
+    print_new_readers(&checked.new_readers);
+    let undo = undo.accept_readers(checked.new_readers);
     let renamed = arguments.name.as_ref().map(|name| format!(" as {name}")).unwrap_or_default();
     let deletes = if arguments.replace { ", and delete the topic that has its name" } else { "" };
     Confirmation::new(
@@ -138,6 +143,15 @@ pub(crate) async fn undo(
     .ask(connection, &admin, arguments.confirm)
     .await?;
     admin.undo(&undo).await.map_err(|error| explain(error, event.as_ref()))?;
+    if let Some(former_name) = event.as_ref().and_then(returning_topic) {
+        let name = arguments.name.as_deref().unwrap_or(former_name);
+        check_records(&admin, name).await.map_err(|problem| {
+            CliError::failed(problem).help(format!(
+                "varve cluster health names the cause; a backup may have the records: varve cluster restore \
+                 --topic {former_name}@{id} --as NAME"
+            ))
+        })?;
+    }
     print_text(&format!("Undid operation {id}{what}{renamed}."))?;
     if event
         .as_ref()
@@ -150,6 +164,13 @@ pub(crate) async fn undo(
     }
     print_remaining(&admin, topic).await;
     Ok(())
+}
+
+/// Precedes the question of an undo or a restore.
+pub(crate) fn print_new_readers(readers: &[String]) {
+    for reader in readers {
+        print_note(&format!("warning: {reader} gains access to the records"));
+    }
 }
 
 fn explain(error: AdminError, event: Option<&ClusterEvent>) -> CliError {

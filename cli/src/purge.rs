@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use varve_client::{Admin, ClusterEvent, PurgeState, PurgeTarget, Subject};
+use varve_client::{Admin, ClusterEvent, PurgeRemains, PurgeState, PurgeTarget, Subject};
 use varve_inspect::history::waiting_for;
 use varve_inspect::impact::Impact;
+use varve_inspect::units::plural;
 
 use crate::confirmation::{ConfirmArgs, Confirmation, Risk, preview};
 use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, EXIT_FAILED};
+use crate::exit::{CliError, EXIT_FAILED, EXIT_UNHEALTHY};
 use crate::output::{OutputArgs, print_json, print_note, print_text};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -69,15 +70,46 @@ pub(crate) async fn run(
     }
     if arguments.output.is_json() {
         print_json(&serde_json::json!({
-            "complete": state.is_complete(),
+            "complete": state.is_complete() && !state.remains.has_versions,
             "dropped_operations": state.dropped,
             "waiting_for_brokers": state.brokers,
             "waiting_for_bucket": state.waits_for_bucket,
+            "bucket_keeps_versions": state.remains.has_versions,
+            "copies": state.remains.copies,
         }))?;
     } else {
         print_text(&describe(&state))?;
     }
-    if state.is_complete() { Ok(()) } else { Err(CliError::reported(EXIT_FAILED)) }
+    print_remains(&state.remains);
+    exit_for(&state)
+}
+
+fn exit_for(state: &PurgeState) -> Result<(), CliError> {
+    match state.is_complete() {
+        false => Err(CliError::reported(EXIT_FAILED)),
+        true if state.remains.has_versions => Err(CliError::reported(EXIT_UNHEALTHY)),
+        true => Ok(()),
+    }
+}
+
+fn print_remains(PurgeRemains { copies, hidden_copy_count, spared_count, .. }: &PurgeRemains) {
+    for copy in copies {
+        print_note(&format!(
+            "warning: topic {copy} is a copy, and may still have the records; varve topic delete {copy} --purge erases it"
+        ));
+    }
+    if *hidden_copy_count > 0 {
+        print_note(&format!(
+            "warning: the records may also be in {} that you may not describe",
+            plural(*hidden_copy_count, "topic")
+        ));
+    }
+    if *spared_count > 0 {
+        print_note(&format!(
+            "The purge has left out {} with this name, on which you had no rights.",
+            plural(*spared_count, "earlier topic")
+        ));
+    }
 }
 
 /// The only topic that a purge concerns.
@@ -112,10 +144,11 @@ pub(crate) async fn begin(
 pub(crate) async fn finish(admin: &Admin, states: Vec<PurgeState>) -> Result<(), CliError> {
     let mut last = None;
     for state in states {
-        last = Some(wait(admin, state).await?);
+        print_remains(&last.insert(wait(admin, state).await?).remains);
     }
-    last.iter().for_each(|state| print_note(&describe(state)));
-    Ok(())
+    let Some(last) = last else { return Ok(()) };
+    print_note(&describe(&last));
+    exit_for(&last)
 }
 
 async fn wait(admin: &Admin, mut state: PurgeState) -> Result<PurgeState, CliError> {
@@ -145,6 +178,12 @@ async fn wait(admin: &Admin, mut state: PurgeState) -> Result<PurgeState, CliErr
 
 fn describe(state: &PurgeState) -> String {
     match state.is_complete() {
+        true if state.remains.has_versions => {
+            "The erasure is not complete: no broker and no backup has the records, but the bucket keeps old versions \
+             of its deleted objects. They stay until a lifecycle rule or an administrator of the store removes them; \
+             see docs/tasks/bucket.md."
+                .to_owned()
+        }
         true => "The erasure is complete: no broker of the cluster and no backup has the records."
             .to_owned(),
         false => format!("Waiting for {}.", waiting_for(&state.brokers, state.waits_for_bucket)),

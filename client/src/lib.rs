@@ -150,7 +150,7 @@ pub use admin::{
     LogDirDescription, LogDirPartition, MemberDescription, NewPartitions, NewTopic, OffsetSpec,
     PartitionDescription, PerSubject, PlacementChange, PlacementPlan, PlannedMove,
     ProducerDescription, PurgeState, PurgeTarget, QuorumDescription, QuorumMember, Quota,
-    Reassignment, SecurityDescription, ShareOffset, TopicDescription, TopicListing,
+    Reassignment, RestoreOptions, SecurityDescription, ShareOffset, TopicDescription, TopicListing,
     TransactionDescription, TransactionListing, Undo, UndoOutcome, UnusedFilter, UnusedKind,
     UnusedListing, UserDescription,
 };
@@ -189,10 +189,11 @@ pub use varve_protocol::messages::describe_security::{
     AclMode, AuditOutcome, DeniedAccess, DescribedDenial, RoleMember,
 };
 pub use varve_protocol::messages::describe_tiering::{
-    DescribeTieringResponse as TieringDescription, LocalReplica,
+    DescribeTieringResponse as TieringDescription, LocalReplica, UnreadableLog,
 };
 pub use varve_protocol::messages::manage_backups as backups;
 pub use varve_protocol::messages::manage_dead_letters::DeadLetterRange;
+pub use varve_protocol::messages::purge::PurgeRemains;
 pub use varve_protocol::messages::{describe_mirrors, manage_mirrors};
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};
 pub use varve_protocol::vocabulary::{Acks, TopicId};

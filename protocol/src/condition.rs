@@ -63,6 +63,8 @@ variants! {
         42 => MirrorOffsetsOld { source: String, age_ms: i64 },
         /// Replaces `MirrorHalted` for a user who may not describe the topic.
         43 => HiddenMirrorHalted,
+        /// `topic` and `other_count` more topics have `retention.paused`.
+        44 => RetentionPaused { topic: String, other_count: u64 },
         /// This share group keeps the offsets of failed records. Only its coordinator reports it.
         50 => DeadLetters { group: String },
         /// Clients cannot use these partitions, or some of their records. `error` is that of the
@@ -174,6 +176,7 @@ impl Condition {
             Self::OnlyReplica { topic, .. }
             | Self::FailedPartitionJob { topic, .. }
             | Self::NotBackedUp { topic, .. }
+            | Self::RetentionPaused { topic, .. }
             | Self::BackupHeldBack { topic, .. }
             | Self::LostRecordsInBackup { topic, .. }
             | Self::MirrorHalted { topic, .. }
@@ -317,6 +320,16 @@ impl fmt::Display for Condition {
                  {topic}/{partition} (damaged partitions: {damaged_count}); check the endpoint or \
                  the mount, and then run `varve cluster backup repair`"
             ),
+            Self::RetentionPaused { topic, other_count } => {
+                write!(f, "has paused the retention of topic {topic}")?;
+                if *other_count > 0 {
+                    write!(f, " and {other_count} more")?;
+                }
+                write!(
+                    f,
+                    "; when you no longer need its old records, run `varve topic alter-config {topic} --delete retention.paused`"
+                )
+            }
             Self::NotBackedUp { topic, other_count } => {
                 write!(f, "does not back up the records of topic {topic}")?;
                 if *other_count > 0 {

@@ -7,8 +7,10 @@ use serde::Deserialize;
 use varve_client::history::{OperationId, OperationState};
 use varve_client::{ClusterEvent, DescribedOperation, Transition, Undo};
 use varve_inspect::history::{describe, undo_state};
+use varve_inspect::undone::{check_records, returning_topic};
 
 use crate::content::visible;
+use crate::impact::find_operation;
 use crate::page::{Page, Section};
 use crate::visit::Visit;
 use crate::widgets::{Dialog, ago, empty, table, url};
@@ -85,6 +87,11 @@ pub(crate) async fn undo(
     if !form.name.is_empty() {
         undo = undo.topic_name(&form.name);
     }
+    let event = find_operation(&visit, Some(form.id)).await;
     visit.admin.undo(&undo).await?;
+    if let Some(former_name) = event.as_ref().and_then(returning_topic) {
+        let name = if form.name.is_empty() { former_name } else { &form.name };
+        check_records(&visit.admin, name).await.map_err(|problem| Page::failed(None, problem))?;
+    }
     Ok(Redirect::to("/ui/history"))
 }

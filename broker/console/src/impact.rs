@@ -48,7 +48,7 @@ pub(crate) async fn show(
     Page::new("What would be removed", describe(&visit, &headers, &impact).await)
 }
 
-async fn find_operation(visit: &Visit, id: Option<u64>) -> Option<ClusterEvent> {
+pub(crate) async fn find_operation(visit: &Visit, id: Option<u64>) -> Option<ClusterEvent> {
     let id = id?;
     let events = visit.admin.history(None, 0, crate::history::OPERATIONS_SHOWN).await.ok()?;
     events

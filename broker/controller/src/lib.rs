@@ -44,8 +44,8 @@ pub use changes::{
     PurgeError, Purged, QuotaChanges, Reassign, RegisterBroker, RegisterMember, ReleasePartitions,
     RemoveBroker, ReportLogs, RequestUploads, Restore, RestoreError, RestoreTopic, SecurityError,
     SetBucketOwner, SetLostOffsets, SetStopPermit, StartMoves, UndoError, UndoOperation, Withdraw,
-    check_mirror_reversal, check_mirror_start, check_restore, copies_acls, is_user_name,
-    pending_purge, select_topic,
+    check_mirror_reversal, check_mirror_start, check_restore, copies_acls, diverged_prefix,
+    former_rights, is_being_erased, is_user_name, pending_purge, select_topic,
 };
 pub use diagnosis::disk_fault;
 pub use ejections::{Ejections, QUIET_MS_MAX};

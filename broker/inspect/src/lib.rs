@@ -21,6 +21,7 @@ pub mod mirror;
 mod partition;
 mod slow;
 pub mod timestamp;
+pub mod undone;
 pub mod units;
 
 pub use brokers::why_not_served;

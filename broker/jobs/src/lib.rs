@@ -67,6 +67,7 @@ static JOBS: &[Entry] = &[
     Entry::of::<tiering::erasure::RewriteSegment>(),
     Entry::of::<tiering::garbage::CollectGarbage>(),
     Entry::of::<tiering::manifests::PutBackManifests>(),
+    Entry::of::<tiering::mark::RenewMark>(),
     Entry::of::<tiering::opening::Open>(),
     Entry::of::<tiering::probe::Probe>(),
     Entry::of::<tiering::requests::ServeReplicas>(),

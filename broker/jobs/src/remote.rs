@@ -1,5 +1,6 @@
 //! This broker's access to the bucket of the cluster. Its thread starts when a bucket is first needed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -12,7 +13,9 @@ use varve_runtime::fair_semaphore::FairSemaphore;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::spawn::Thread;
 use varve_runtime::{Executor, ThreadKind, clock, with_environment};
-use varve_tier::{Bucket, RemoteReader, Store, TierLimits, TierMetrics, open_bucket};
+use varve_tier::{
+    Bucket, RemoteReader, Store, TierLimits, TierMetrics, TransferMemory, open_bucket,
+};
 
 /// How long the failure to open a bucket is remembered.
 const REOPEN_BACKOFF_MS: i64 = 5_000;
@@ -30,11 +33,20 @@ pub struct RemoteStorage {
     read_turns: ReadTurns,
     /// For the requests that read a backup or verify objects.
     pub inspections: FairSemaphore,
-    /// Replaces the bucket of every URL.
-    simulated: Option<Arc<dyn Bucket>>,
+    /// For uploads, loads, restores and verifications.
+    pub(crate) transfers: TransferMemory,
+    simulated: Option<SimulatedBuckets>,
     pub metrics: Arc<TierMetrics>,
     /// Held for a copy, or while a bucket is opened, which sends no request.
     state: Mutex<State>,
+}
+
+/// Replaces all real stores.
+#[derive(Clone, Debug)]
+pub struct SimulatedBuckets {
+    pub by_url: BTreeMap<String, Arc<dyn Bucket>>,
+    /// For all other URLs.
+    pub default: Arc<dyn Bucket>,
 }
 
 #[derive(Debug, Default)]
@@ -73,7 +85,7 @@ impl RemoteStorage {
         metadata: MetadataHandle,
         limits: TierLimits,
         memory: MemoryBudget,
-        simulated: Option<Arc<dyn Bucket>>,
+        simulated: Option<SimulatedBuckets>,
     ) -> Self {
         Self {
             metadata,
@@ -84,6 +96,7 @@ impl RemoteStorage {
                 environment.resources().processors
             })),
             inspections: FairSemaphore::new(INSPECTIONS_MAX),
+            transfers: TransferMemory::new(limits.upload_bytes_max),
             simulated,
             metrics: Arc::default(),
             state: Mutex::default(),
@@ -138,10 +151,10 @@ impl RemoteStorage {
     }
 
     fn connect(&self, url: &str) -> Result<Arc<dyn Bucket>, String> {
-        self.simulated
-            .clone()
-            .map_or_else(|| open_bucket(url), Ok)
-            .map_err(|error| error.to_string())
+        match &self.simulated {
+            Some(buckets) => Ok(Arc::clone(buckets.by_url.get(url).unwrap_or(&buckets.default))),
+            None => open_bucket(url).map_err(|error| error.to_string()),
+        }
     }
 
     fn open_with(&self, state: &mut State, url: &str) -> Result<Arc<Tier>, String> {

@@ -23,6 +23,7 @@ use varve_protocol::vocabulary::{TimestampMs, TopicId, TopicIdPartition};
 
 use crate::erasure::Erasure;
 use crate::image::MetadataImage;
+use crate::security_image::SecurityImage;
 use crate::topic_config::{ConfigLayers, ConfigMap, PartitionConfig, UNDO_RETENTION};
 use crate::topic_image::TopicImage;
 
@@ -202,6 +203,24 @@ impl MetadataImage {
         );
         let all = changes_defaults.then(|| self.stored_topics());
         one.into_iter().chain(all.into_iter().flatten())
+    }
+
+    /// The rights on topics with this name at the time of an operation. If the history no longer shows those,
+    /// nobody has any.
+    #[must_use]
+    pub fn rights_at(&self, id: OperationId, topic: &str) -> SecurityImage {
+        let history = self.history();
+        if id <= history.unlisted_grants_after {
+            return SecurityImage::default();
+        }
+        let mut rights = self.security().clone();
+        for later in history.iter().rev().take_while(|later| later.id > id) {
+            let Action::ChangeAcls { acls, are_created } = &later.action else { continue };
+            for acl in acls.iter().filter(|acl| acl.covers(topic)) {
+                Arc::make_mut(&mut rights.acls).set(acl, !are_created);
+            }
+        }
+        rights
     }
 
     /// The topic that an operation has deleted, while it is kept. A recovery can replace that topic.

@@ -121,36 +121,72 @@ impl SecurityImage {
             || self.acls.allow_any(principals, requester.host, operation, kind)
     }
 
-    /// A principal whom the ACLs allow to read the topic `target`, but not `source`.
-    ///
-    /// A token can have any role, so the members of a role are unknown. In doubt, it is
-    /// returned.
+    /// A principal who would gain access if the records of the topic `source` were copied to `target` now.
     #[must_use]
     pub fn unauthorized_reader(&self, target: &str, source: &str) -> Option<String> {
-        let [on_target, on_source] = [target, source]
-            .map(|topic| self.acls.on_reading(Resource::topic(topic)).collect::<Vec<_>>());
-        let has = |acls: &[&Acl], permission: Permission, clients: &Acl| {
-            acls.iter().any(|acl| acl.permission == permission && self.includes(acl, clients))
+        self.new_readers(target, self, source).into_iter().next()
+    }
+
+    /// The principals who may read the topic `target`, but whom the `former` rights did not allow to read `source`.
+    ///
+    /// A token can have any role, so the members of a role are unknown. In doubt, the role is returned.
+    #[must_use]
+    pub fn new_readers(&self, target: &str, former: &Self, source: &str) -> BTreeSet<String> {
+        let on_target: Vec<_> = self.acls.on_reading(Resource::topic(target)).collect();
+        let on_source: Vec<_> = former.acls.on_reading(Resource::topic(source)).collect();
+        let is_denied = |clients: &Acl| {
+            on_target
+                .iter()
+                .any(|acl| acl.permission == Permission::Deny && self.includes(acl, clients))
+        };
+        let was_allowed = |clients: &Acl| {
+            (clients.covers(source) && former.acls.contains(clients))
+                || on_source
+                    .iter()
+                    .any(|acl| acl.permission == Permission::Allow && former.includes(acl, clients))
         };
         let is_one_user =
             |acl: &Acl| acl.principal.starts_with(USER_PREFIX) && acl.principal != ANY_USER;
         let may_overlap = |left: &Acl, right: &Acl| {
             left.principal == right.principal || !is_one_user(left) || !is_one_user(right)
         };
-        let only_on_source: Vec<_> = on_source
-            .iter()
-            .filter(|acl| acl.permission == Permission::Deny)
-            .filter(|acl| !has(&on_target, Permission::Deny, acl))
-            .collect();
+        let former_denials = on_source.iter().filter(|acl| acl.permission == Permission::Deny);
+        let lifted_denials: Vec<_> = former_denials.filter(|acl| !is_denied(acl)).collect();
         let is_authorized = |reader: &Acl| {
             let user = reader.principal.strip_prefix(USER_PREFIX).unwrap_or_default();
-            let is_allowed = reader.covers(source) || has(&on_source, Permission::Allow, reader);
-            (is_allowed && !only_on_source.iter().any(|denied| may_overlap(denied, reader)))
+            (was_allowed(reader)
+                && !lifted_denials.iter().any(|denied| may_overlap(denied, reader)))
                 || self.has_role(user, ADMINISTRATORS)
-                || has(&on_target, Permission::Deny, reader)
+                || is_denied(reader)
         };
-        let mut readers = on_target.iter().filter(|acl| acl.permission == Permission::Allow);
-        readers.find(|reader| !is_authorized(reader)).map(|reader| reader.principal.clone())
+        let allowed = on_target.iter().filter(|acl| acl.permission == Permission::Allow);
+        let readers = allowed.clone().filter(|reader| !is_authorized(reader));
+        let mut readers: BTreeSet<_> = readers.map(|reader| reader.principal.clone()).collect();
+        let roles = allowed.filter_map(|acl| acl.principal.strip_prefix(ROLE_PREFIX));
+        for role in roles.filter(|_| self.roles != former.roles) {
+            let users = self.roles.keys().filter(|user| self.has_role(user, role));
+            let joined = users.filter(|user| !former.has_role(user, role));
+            readers.extend(joined.map(|user| format!("{USER_PREFIX}{user}")));
+        }
+        readers
+    }
+
+    /// The users and rights that `later` no longer has, and the denials that only `later` has, in words.
+    #[must_use]
+    pub fn revoked_in(&self, later: &Self) -> Vec<String> {
+        let users = self.users.keys().filter(|user| !later.users.contains_key(*user));
+        let mut revoked: Vec<_> = users.map(|user| format!("the login of {user}")).collect();
+        for (user, roles) in self.roles.iter() {
+            let left = roles.iter().filter(|role| !later.has_role(user, role));
+            revoked.extend(left.map(|role| format!("the role {role} of {user}")));
+        }
+        let deleted = self.acls.iter().filter(|acl| !later.acls.contains(acl));
+        let allowing = deleted.filter(|acl| acl.permission == Permission::Allow);
+        revoked.extend(allowing.map(Acl::to_string));
+        let created = later.acls.iter().filter(|acl| !self.acls.contains(acl));
+        let denying = created.filter(|acl| acl.permission == Permission::Deny);
+        revoked.extend(denying.map(|acl| format!("what this ACL forbids: {acl}")));
+        revoked
     }
 
     /// Whether `outer` applies to every client that `inner` applies to.
@@ -262,6 +298,26 @@ mod tests {
             let reader = (!expected).then(|| acls[0].principal.clone());
             assert_eq!(image.unauthorized_reader("copy", "source"), reader, "{acls:?}");
         }
+    }
+
+    #[test]
+    fn a_name_that_has_changed_hands_gives_its_new_owner_no_former_rights() {
+        let with_acls = |acls: &[(&str, &str)]| {
+            let mut image = SecurityImage::default();
+            for (who, topic) in acls {
+                let acl = Acl::allow(who, Operation::Read, Resource::topic(topic));
+                Arc::make_mut(&mut image.acls).set(&acl, true);
+            }
+            image
+        };
+        let former = with_acls(&[("User:ann", "shared"), ("Group:r", "shared")]);
+        let mut now =
+            with_acls(&[("User:bob", "shared"), ("User:ann", "old"), ("Group:r", "shared")]);
+        assert!(now.new_readers("old", &former, "shared").is_empty());
+        assert_eq!(Vec::from_iter(now.new_readers("shared", &former, "shared")), ["User:bob"]);
+        Arc::make_mut(&mut now.roles).insert("eve".to_owned(), ["r".to_owned()].into());
+        assert!(now.new_readers("shared", &former, "shared").contains("User:eve"));
+        assert_eq!(former.revoked_in(&now), ["allow User:ann Read on Topic:shared"]);
     }
 
     #[test]

@@ -89,6 +89,12 @@ impl TopicImage {
         value.is_some_and(|value| value == "true")
     }
 
+    /// Whether retention deletes none of its records.
+    #[must_use]
+    pub fn is_retention_paused(&self) -> bool {
+        self.configs.get(crate::topic_config::RETENTION_PAUSED).is_some_and(|value| value == "true")
+    }
+
     /// The replication factor of the first partition.
     #[must_use]
     pub fn replication_factor(&self) -> usize {

@@ -7,6 +7,7 @@ use varve_metadata::{Decision, MetadataImage, TopicImage};
 use varve_protocol::acl::{Operation, Resource, ResourceType};
 use varve_protocol::condition::Condition;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::history::AdminOperation;
 use varve_protocol::messages::describe_security::DeniedAccess;
 use varve_protocol::vocabulary::TopicId;
 use varve_sabotage::{self as sabotage, Sabotage};
@@ -179,6 +180,17 @@ impl Gate {
     pub fn would_allow(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.caller.mode() == AclMode::Off
             || self.caller.decide(&self.image(), operation, resource).is_allowed()
+    }
+
+    /// Whether the client may act on the topic that had this name at the time of `earlier`. Rights on a name are no
+    /// rights on its former topics.
+    pub fn had_right(&self, operation: Operation, topic: &str, earlier: &AdminOperation) -> bool {
+        self.allows(Operation::Alter, Resource::CLUSTER)
+            || earlier.actor.principal == self.caller.principal.as_str()
+            || self.caller.requester().is_none_or(|requester| {
+                let rights = self.caller.security.metadata.committed().rights_at(earlier.id, topic);
+                rights.decide(&requester, operation, Resource::topic(topic)).is_allowed()
+            })
     }
 
     /// Whether every check would succeed.

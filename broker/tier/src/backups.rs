@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use varve_metadata::record::BucketRecord;
 use varve_metadata::{MetadataImage, batch_version, decode_batch};
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteLog};
@@ -23,10 +23,8 @@ use crate::format::{
     BACKUPS, Backup, Extent, MANIFEST, PAGE, PARTITIONS, RETIRED, SEGMENT, Sealed, backup_path,
     directory_of, from_offset, object_path, parse_directory, parse_object,
 };
-use crate::store::{RemoteError, RemotePartition, Store, download_verified, retry};
+use crate::store::{RemoteError, RemotePartition, Store, download_verified};
 
-/// The objects that are deleted at once.
-const DELETIONS_MAX: usize = 32;
 /// How many names a listing may have beyond those that are expected, without a timeout.
 pub(crate) const UNEXPECTED_NAMES: usize = 1_000;
 
@@ -39,7 +37,7 @@ pub enum OwnerError {
     #[error(
         "the bucket belongs to cluster {0}; give each cluster its own prefix in remote.storage.url. If this cluster has used \
          the bucket before, a restore would lose its newer records: stop the other cluster, and run varve cluster \
-         backup repair. Otherwise a new cluster can take the bucket over with varve cluster restore"
+         backup repair. Otherwise a new cluster can restore its backups with varve cluster restore"
     )]
     OtherCluster(String),
     #[error(
@@ -138,8 +136,10 @@ impl Store {
     /// # Errors
     /// [`OwnerError::OtherCluster`], or a failed request.
     pub async fn newest_own_backup(&self, cluster_id: &str) -> Result<Option<Backup>, OwnerError> {
-        let Some(number) = retry(|| self.backup_numbers()).await?.pop() else { return Ok(None) };
-        let backup = retry(|| self.backup(number)).await?;
+        let Some(number) = self.retry(|| self.backup_numbers()).await?.pop() else {
+            return Ok(None);
+        };
+        let backup = self.retry(|| self.backup(number)).await?;
         if backup.cluster_id == cluster_id {
             Ok(Some(backup))
         } else {
@@ -157,7 +157,7 @@ impl Store {
         {
             return Ok(());
         }
-        retry(|| self.backup_numbers()).await?.pop().map(drop).ok_or(OwnerError::Empty)
+        self.retry(|| self.backup_numbers()).await?.pop().map(drop).ok_or(OwnerError::Empty)
     }
 
     /// For a bucket without a backup. A new owner would delete its records as garbage.
@@ -165,7 +165,7 @@ impl Store {
     /// # Errors
     /// [`OwnerError::UnknownOwner`], or a request that fails several times.
     pub async fn check_unused(&self) -> Result<(), OwnerError> {
-        let names = retry(|| self.partitions(0)).await?;
+        let names = self.retry(|| self.partitions(0)).await?;
         names.is_empty().then_some(()).ok_or(OwnerError::UnknownOwner)
     }
 
@@ -182,12 +182,24 @@ impl Store {
             }
         };
         // MinIO closes the connection after a rejected write, so the next request can fail.
-        retry(create).await?;
-        let again = retry(create).await;
-        let read = retry(|| self.get(&path, None)).await;
-        retry(|| self.delete(&path)).await?;
+        self.retry(create).await?;
+        tokio::time::sleep(self.bucket.write_interval()).await;
+        let again = self.retry(create).await;
+        let read = self.retry(|| self.get(&path, None)).await;
+        self.retry(|| self.delete(&path)).await?;
         read?;
         if again? { Err(OwnerError::NoConditionalWrites) } else { Ok(()) }
+    }
+
+    /// Whether the store keeps deleted objects, as old versions or by soft deletion.
+    ///
+    /// # Errors
+    /// As for [`Self::probe`].
+    pub async fn keeps_deleted(&self) -> Result<bool, OwnerError> {
+        if !self.has_deleted.load(Ordering::Relaxed) {
+            self.probe().await?;
+        }
+        Ok(self.bucket.keeps_deleted())
     }
 
     /// Writes the backup with this number, unless somebody else has. This is the only conditional write.
@@ -207,6 +219,20 @@ impl Store {
             .await
     }
 
+    /// Writes the result of [`Backup::copy_for`], or replaces an earlier one of the same cluster.
+    ///
+    /// # Errors
+    /// [`OwnerError::OtherCluster`], or a request that fails several times. The call can be repeated.
+    pub async fn write_copy(&self, copy: &Backup) -> Result<(), OwnerError> {
+        match self.retry(|| self.create(copy)).await {
+            Err(error) if error.is(&BucketError::Exists) => {
+                self.newest_own_backup(&copy.cluster_id).await?;
+                Ok(self.replace_backup(copy).await?)
+            }
+            created => Ok(created?),
+        }
+    }
+
     /// Replaces the backup with the same number.
     ///
     /// # Errors
@@ -214,7 +240,7 @@ impl Store {
     pub async fn replace_backup(&self, backup: &Backup) -> Result<(), RemoteError> {
         let path = backup_path(backup.number);
         let sealed = backup.seal();
-        retry(|| self.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await
+        self.retry(|| self.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await
     }
 
     /// Moves a backup out of `backup/`, also a corrupt one.
@@ -223,15 +249,15 @@ impl Store {
     /// If a request fails several times. The call can be repeated.
     pub async fn retire_backup(&self, number: u64) -> Result<(), RemoteError> {
         let path = backup_path(number);
-        match retry(|| self.get(&path, None)).await {
+        match self.retry(|| self.get(&path, None)).await {
             Err(error) if error.is_damage() => {}
             bytes => {
                 let parts = vec![bytes?];
                 let retired = format!("{RETIRED}/{number:020}-{:016x}", random::number());
-                retry(|| self.put(&retired, parts.clone(), PutMode::Overwrite)).await?;
+                self.retry(|| self.put(&retired, parts.clone(), PutMode::Overwrite)).await?;
             }
         }
-        retry(|| self.delete(&path)).await
+        self.retry(|| self.delete(&path)).await
     }
 
     /// Whether the store reports that it has no backup with this number.
@@ -254,7 +280,7 @@ impl Store {
     /// # Errors
     /// [`ChoiceError::NoBackup`], or a failed request.
     pub async fn kept_backups(&self) -> Result<RangeInclusive<u64>, ChoiceError> {
-        let mut numbers = retry(|| self.backup_numbers()).await?;
+        let mut numbers = self.retry(|| self.backup_numbers()).await?;
         let newest = *numbers.last().ok_or(ChoiceError::NoBackup)?;
         if let Some(collected) = numbers
             .iter()
@@ -264,7 +290,7 @@ impl Store {
             numbers.retain(|number| *number >= self.oldest_kept(collected));
         }
         let unexpired = numbers[numbers.len().saturating_sub(self.limits.backups_kept)];
-        match retry(|| self.backup(newest)).await.and_then(|backup| backup.image()) {
+        match self.retry(|| self.backup(newest)).await.and_then(|backup| backup.image()) {
             Ok(image) => Ok(image.bucket().oldest_kept(unexpired)..=newest),
             Err(error) if error.is_damage() => Ok(unexpired..=newest),
             Err(error) => Err(error.into()),
@@ -289,11 +315,14 @@ impl Store {
         let number = if number == 0 { newest } else { number };
         if !kept.contains(&number) {
             // A restore that was interrupted has copied it, which has made it too old.
-            let copy =
-                retry(|| self.backup(newest)).await.ok().filter(|backup| backup.copy_of == number);
+            let copy = self
+                .retry(|| self.backup(newest))
+                .await
+                .ok()
+                .filter(|backup| backup.copy_of == number);
             return copy.ok_or(ChoiceError::NotKept { number, oldest, newest });
         }
-        retry(|| self.backup(number)).await.map_err(|source| match source.is_damage() {
+        self.retry(|| self.backup(number)).await.map_err(|source| match source.is_damage() {
             true => ChoiceError::Damaged { source, oldest, newest },
             false => source.into(),
         })
@@ -307,7 +336,7 @@ impl Store {
     pub async fn take_over(&self, number: u64, cluster_id: &str) -> Result<Backup, ChoiceError> {
         loop {
             let kept = self.kept_backups().await?;
-            let newest = match retry(|| self.backup(*kept.end())).await {
+            let newest = match self.retry(|| self.backup(*kept.end())).await {
                 Ok(backup)
                     if backup.cluster_id == cluster_id
                         && backup.copy_of > 0
@@ -328,10 +357,14 @@ impl Store {
                 copy_of: if source.copy_of > 0 { source.copy_of } else { source.number },
                 ..source
             };
-            match retry(|| self.create(&copy)).await {
+            match self.retry(|| self.create(&copy)).await {
                 // An earlier attempt may have created it.
                 Err(error) if error.is(&BucketError::Exists) => {
-                    if retry(|| self.backup(copy.number)).await.is_ok_and(|backup| backup == copy) {
+                    if self
+                        .retry(|| self.backup(copy.number))
+                        .await
+                        .is_ok_and(|backup| backup == copy)
+                    {
                         return Ok(copy);
                     }
                 }
@@ -366,7 +399,7 @@ impl Store {
         let restore_count = BucketRecord::restore_count(image.bucket().sequence);
         for &number in numbers.iter().filter(|number| **number < newest) {
             let Backup { cluster_id, sequence, copy_of, .. } =
-                match retry(|| self.backup(number)).await {
+                match self.retry(|| self.backup(number)).await {
                     Err(error) if error.is_damage() => continue,
                     backup => backup?,
                 };
@@ -378,10 +411,8 @@ impl Store {
                 return Err(OwnerError::Mixed { number, cluster_id });
             }
         }
-        for number in numbers.into_iter().filter(|number| *number < oldest) {
-            let path = backup_path(number);
-            retry(|| self.delete(&path)).await?;
-        }
+        let expired = numbers.into_iter().filter(|number| *number < oldest).map(backup_path);
+        self.delete_as_owner(&Vec::from_iter(expired)).await?;
         Ok((oldest..=newest).collect())
     }
 
@@ -449,7 +480,7 @@ impl Store {
         let directory = directory_of(&name);
         let version_max = oldest.map_or(u64::MAX, |log| log.manifest.version);
         let expected = 2 * live.len() + UNEXPECTED_NAMES;
-        let names = BTreeSet::from_iter(retry(|| self.list(&directory, expected)).await?);
+        let names = BTreeSet::from_iter(self.retry(|| self.list(&directory, expected)).await?);
         let is_garbage = |id: ObjectId| {
             id.version <= version_max
                 && !live.contains(&id)
@@ -457,11 +488,7 @@ impl Store {
         };
         let garbage = names.iter().filter(|name| parse_object(name).is_some_and(is_garbage));
         let garbage: Vec<_> = garbage.map(|name| format!("{directory}/{name}")).collect();
-        for paths in garbage.chunks(DELETIONS_MAX) {
-            try_join_all(paths.iter().map(|path| retry(|| self.delete(path))).collect::<Vec<_>>())
-                .await?;
-        }
-        Ok(())
+        self.delete_as_owner(&garbage).await
     }
 
     /// The objects of a pointer that the bucket lacks, with the offsets that need them. Segments are only listed.
@@ -472,7 +499,7 @@ impl Store {
         &self,
         at: &RemotePartition,
     ) -> Result<Vec<(RemoteError, Range<Offset>)>, RemoteError> {
-        let objects = match retry(|| self.extents_of(at)).await {
+        let objects = match self.retry(|| self.extents_of(at)).await {
             Err(error) if error.is_damage() => {
                 return Ok(vec![(error, at.log.log_start..at.log.end)]);
             }
@@ -501,7 +528,7 @@ impl Store {
         Ok(self.extents_of(at).await?.iter().map(|(_, extent)| extent.id).collect())
     }
 
-    async fn extents_of(
+    pub(crate) async fn extents_of(
         &self,
         at: &RemotePartition,
     ) -> Result<Vec<(&'static str, Extent)>, RemoteError> {

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::ops::Range;
 use std::pin::Pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -30,6 +31,16 @@ pub trait Bucket: Debug + Send + Sync {
     fn delete_unfinished<'a>(&'a self, _directory: &'a str) -> BucketFuture<'a, ()> {
         Box::pin(std::future::ready(Ok(())))
     }
+
+    /// The time that the store may demand between two writes of one name.
+    fn write_interval(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Whether a response to a deletion has shown that the store keeps deleted objects.
+    fn keeps_deleted(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +61,13 @@ pub enum BucketError {
     TimedOut,
     #[error("the object is too large: {0} bytes, and the limit is {OBJECT_BYTES_MAX}")]
     TooLarge(u64),
-    /// The store is unreachable, overloaded, or denies the request.
+    /// The store asks for fewer requests.
+    #[error("{0}")]
+    Throttled(String),
+    /// The store is unreachable, or has an error of its own.
     #[error("{0}")]
     Failed(String),
+    /// A repetition would fail too, for example without the rights for the request.
+    #[error("{0}")]
+    Denied(String),
 }

@@ -4,14 +4,19 @@ use std::error::Error;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
-use object_store::client::{DnsFuture, DnsResolver, HttpClient, HttpConnector, ReqwestConnector};
+use object_store::client::{
+    DnsFuture, DnsResolver, HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse,
+    HttpService, ReqwestConnector,
+};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -29,6 +34,35 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a request waits for the first answer for a name. The HTTP client allows 5 s for
 /// connecting, but its error would not name DNS. A later answer serves the next request.
 const LOOKUP_WAIT: Duration = Duration::from_secs(3);
+/// R2 and Google Cloud Storage allow one write a second for each name.
+const WRITE_INTERVAL: Duration = Duration::from_millis(1_100);
+/// The headers with which S3 and Azure say that a deleted object still exists. R2 sends IDs of versions too, but
+/// keeps none.
+const KEEPING_HEADERS: [(&str, Option<&str>); 3] = [
+    ("x-amz-delete-marker", Some("true")),
+    ("x-ms-delete-type-permanent", Some("false")),
+    ("x-ms-version-id", None),
+];
+/// Parts of an error, and what the operator can do about it.
+const REMEDIES: [(&str, &str); 4] = [
+    (
+        "URL scheme is not allowed",
+        "for an endpoint without TLS, set AWS_ALLOW_HTTP=true or AZURE_ALLOW_HTTP=true",
+    ),
+    (
+        "169.254.169.254",
+        "the broker's environment has no credentials, such as AWS_ACCESS_KEY_ID; add them, for the systemd \
+         service in /etc/varve/environment, and restart the broker",
+    ),
+    ("Invalid URI", "an endpoint, such as AWS_ENDPOINT, needs the form https://HOST:PORT"),
+    (
+        "Object Lock",
+        "a bucket with Object Lock needs a checksum for each write; set AWS_CHECKSUM_ALGORITHM=sha256 in the \
+         environment of each broker, and restart them",
+    ),
+];
+/// The characters of a store's error that are kept.
+const ERROR_CHARACTERS_MAX: usize = 600;
 
 /// Opens the bucket of a valid URL, without a request. Credentials and endpoints come from the environment
 /// variables of each cloud, or from its metadata service.
@@ -36,7 +70,7 @@ const LOOKUP_WAIT: Duration = Duration::from_secs(3);
 /// # Errors
 /// If a variable is invalid or missing, or if the directory does not exist.
 pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
-    let invalid = || BucketError::Failed(format!("{} is not the URL of a bucket", redact_url(url)));
+    let invalid = || BucketError::Denied(format!("{} is not the URL of a bucket", redact_url(url)));
     let (scheme, rest) = url.split_once("://").ok_or_else(invalid)?;
     if scheme == "file" {
         // It is not created: a missing mount would look like an empty bucket.
@@ -44,6 +78,7 @@ pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
         return Ok(Arc::new(Cloud {
             store: Box::new(directory.with_fsync(true)),
             root: Some(rest.into()),
+            keeps_deleted: Arc::default(),
         }));
     }
     // An error means that there is one already.
@@ -52,7 +87,9 @@ pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
     let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     // The callers retry, and the simulator tests them.
     let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-    let http = Http(Arc::default());
+    // Google Cloud Storage keeps deleted objects by default, and no response shows it.
+    let keeps_deleted = Arc::new(AtomicBool::new(scheme == "gs"));
+    let http = Http { resolver: Arc::default(), keeps_deleted: Arc::clone(&keeps_deleted) };
     let store: Box<dyn ObjectStore> = match scheme {
         "s3" => {
             let builder = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry);
@@ -72,18 +109,53 @@ pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
         }
         _ => return Err(invalid()),
     };
-    Ok(Arc::new(Cloud { store: Box::new(PrefixStore::new(store, prefix)), root: None }))
+    Ok(Arc::new(Cloud {
+        store: Box::new(PrefixStore::new(store, prefix)),
+        root: None,
+        keeps_deleted,
+    }))
 }
 
 /// Makes the HTTP clients of a store and of its credentials, with the options from the environment.
 #[derive(Debug)]
-struct Http(Arc<Resolver>);
+struct Http {
+    resolver: Arc<Resolver>,
+    keeps_deleted: Arc<AtomicBool>,
+}
 
 impl HttpConnector for Http {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let names = Arc::new(Names(AssertUnwindSafe(Arc::clone(&self.0))));
+        let names = Arc::new(Names(AssertUnwindSafe(Arc::clone(&self.resolver))));
         let options = options.clone().with_timeout(CLIENT_TIMEOUT).with_dns_resolver(names);
-        ReqwestConnector::default().connect(&options)
+        let client = ReqwestConnector::default().connect(&options)?;
+        Ok(HttpClient::new(VersionWatch { client, keeps_deleted: Arc::clone(&self.keeps_deleted) }))
+    }
+}
+
+/// Looks for [`KEEPING_HEADERS`], which `object_store` does not return.
+#[derive(Debug)]
+struct VersionWatch {
+    client: HttpClient,
+    keeps_deleted: Arc<AtomicBool>,
+}
+
+impl HttpService for VersionWatch {
+    fn call<'a, 'future>(
+        &'a self,
+        request: HttpRequest,
+    ) -> Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'future>>
+    where
+        'a: 'future,
+    {
+        Box::pin(async move {
+            let response = self.client.execute(request).await?;
+            let keeps = KEEPING_HEADERS.iter().any(|(name, wanted)| {
+                let found = response.headers().get(*name);
+                found.is_some_and(|value| wanted.is_none_or(|wanted| value == wanted))
+            });
+            self.keeps_deleted.fetch_or(keeps, Ordering::Relaxed);
+            Ok(response)
+        })
     }
 }
 
@@ -108,6 +180,7 @@ struct Cloud {
     store: Box<dyn ObjectStore>,
     /// Of a directory. A write would create it again, where it is in the way of the real one.
     root: Option<PathBuf>,
+    keeps_deleted: Arc<AtomicBool>,
 }
 
 impl Bucket for Cloud {
@@ -121,7 +194,7 @@ impl Bucket for Cloud {
             if let Some(root) = self.root.clone()
                 && !spawn::blocking(move || root.is_dir()).await
             {
-                return Err(BucketError::Failed(
+                return Err(BucketError::Denied(
                     "the directory of the bucket is missing".to_owned(),
                 ));
             }
@@ -130,6 +203,11 @@ impl Bucket for Cloud {
                 |error| match error {
                     // Other requests get the same status, for example in a disabled container.
                     object_store::Error::AlreadyExists { .. } if creates => BucketError::Exists,
+                    error if creates && status_of(&error) == Some(501) => BucketError::Denied(
+                        "the store has no conditional writes (If-None-Match), so two clusters could overwrite each \
+                         other; use another store"
+                            .to_owned(),
+                    ),
                     error => explain(error),
                 },
             )
@@ -144,7 +222,7 @@ impl Bucket for Cloud {
             let response = match (self.store.get_opts(&path, options).await.map_err(explain), range)
             {
                 // Each store has its own error for a range that starts after the end.
-                (Err(error @ BucketError::Failed(_)), Some(range)) => {
+                (Err(error @ (BucketError::Failed(_) | BucketError::Denied(_))), Some(range)) => {
                     let is_short =
                         self.store.head(&path).await.is_ok_and(|object| object.size <= range.start);
                     return if is_short { Ok(Bytes::new()) } else { Err(error) };
@@ -163,13 +241,13 @@ impl Bucket for Cloud {
             if let Some(directory) = self.root.as_ref().map(|root| root.join(directory)) {
                 return match spawn::blocking(move || list_files(&directory)).await {
                     Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-                    listed => listed.map_err(|error| BucketError::Failed(error.to_string())),
+                    listed => listed.map_err(|error| BucketError::Denied(error.to_string())),
                 };
             }
             let listed =
                 self.store.list_with_delimiter(Some(&Path::from(directory))).await.map_err(|cause| match explain(cause) {
                     // A missing directory is just empty.
-                    BucketError::NotFound => BucketError::Failed(
+                    BucketError::NotFound => BucketError::Denied(
                         "the store does not know the bucket; check its name, and that the endpoint has no path".to_owned(),
                     ),
                     error => error,
@@ -196,11 +274,19 @@ impl Bucket for Cloud {
             };
             match spawn::blocking(move || remove_staged_files(&directory)).await {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    Err(BucketError::Failed(error.to_string()))
+                    Err(BucketError::Denied(error.to_string()))
                 }
                 _ => Ok(()),
             }
         })
+    }
+
+    fn write_interval(&self) -> Duration {
+        if self.root.is_some() { Duration::ZERO } else { WRITE_INTERVAL }
+    }
+
+    fn keeps_deleted(&self) -> bool {
+        self.keeps_deleted.load(Ordering::Relaxed)
     }
 }
 
@@ -250,7 +336,7 @@ fn explain(error: object_store::Error) -> BucketError {
         object_store::Error::NotFound { source, .. }
             if source.to_string().contains("NoSuchBucket") =>
         {
-            BucketError::Failed("the bucket does not exist; create it first".to_owned())
+            BucketError::Denied("the bucket does not exist; create it first".to_owned())
         }
         object_store::Error::NotFound { .. } => BucketError::NotFound,
         error => {
@@ -263,26 +349,30 @@ fn explain(error: object_store::Error) -> BucketError {
                 text = format!("{text}: {cause}");
             }
             // An endpoint can have a login, and Azure has its signature in the query.
-            text = redact_urls(&varve_protocol::tls::explain(&text));
-            if text.contains("URL scheme is not allowed") {
-                text.push_str("; for an endpoint without TLS, set AWS_ALLOW_HTTP=true or AZURE_ALLOW_HTTP=true");
+            let text = redact_urls(&varve_protocol::tls::explain(&text));
+            let remedy = REMEDIES.iter().find(|(sign, _)| text.contains(sign));
+            let printable = text.chars().filter(|character| !character.is_control());
+            let mut text: String = printable.take(ERROR_CHARACTERS_MAX).collect();
+            text.extend(remedy.map(|(_, remedy)| format!("; {remedy}")));
+            // The statuses that AWS and Google advise to repeat.
+            match status_of(&error) {
+                Some(429 | 503) => BucketError::Throttled(text),
+                Some(408 | 500 | 502 | 504) => BucketError::Failed(text),
+                None if is_of_connection(&error) => BucketError::Failed(text),
+                _ => BucketError::Denied(text),
             }
-            if text.contains("169.254.169.254") {
-                text.push_str(
-                    "; the broker's environment has no credentials, such as AWS_ACCESS_KEY_ID; \
-                     add them, for the systemd service in /etc/varve/environment, and restart the broker",
-                );
-            }
-            if text.contains("Invalid URI") {
-                text.push_str(
-                    "; an endpoint, such as AWS_ENDPOINT, needs the form https://HOST:PORT",
-                );
-            }
-            BucketError::Failed(
-                text.chars().filter(|character| !character.is_control()).take(600).collect(),
-            )
         }
     }
+}
+
+/// `object_store` has the status of a response only in the text of its error.
+fn status_of(error: &object_store::Error) -> Option<u16> {
+    error.to_string().split_once("status code: ")?.1.get(..3)?.parse().ok()
+}
+
+fn is_of_connection(error: &object_store::Error) -> bool {
+    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    causes.any(<dyn Error>::is::<HttpError>)
 }
 
 #[cfg(test)]
@@ -308,6 +398,18 @@ mod tests {
         std::fs::write(objects.join("unfinished#1"), "").unwrap();
         std::os::unix::fs::symlink("on a lost disk", objects.join("object")).unwrap();
         assert_eq!(bucket.list("p").await.unwrap(), ["object"]);
+    }
+
+    #[test]
+    fn the_status_decides_whether_a_request_is_repeated() {
+        let error_of = |status: &str| {
+            let source = format!("Server returned non-2xx status code: {status}").into();
+            explain(object_store::Error::Generic { store: "S3", source })
+        };
+        assert!(matches!(error_of("503 Service Unavailable"), BucketError::Throttled(_)));
+        assert!(matches!(error_of("500 Internal Server Error"), BucketError::Failed(_)));
+        let locked = error_of("400 Bad Request: a header is required with Object Lock parameters");
+        assert!(matches!(locked, BucketError::Denied(text) if text.contains("AWS_CHECKSUM")));
     }
 
     #[test]

@@ -3,24 +3,36 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use varve_protocol::records::{
     BatchBuilder, BatchHeader, Compression, EndTransactionMarker, NewRecord,
     patch_base_offset_and_epoch,
 };
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicIdPartition};
 use varve_storage::{ProducerHistory, ProducerSummary};
 
 use crate::bucket::PutMode;
 use crate::format::{
-    MANIFEST, Manifest, OpenTransaction, PAGE, SEGMENT, Sealed, from_offset, object_path,
+    Extent, Index, MANIFEST, Manifest, OpenTransaction, PAGE, SEGMENT, Sealed, from_offset,
+    object_path,
 };
-use crate::store::{RemoteError, RemotePartition, Store, retry};
+use crate::store::{RemoteError, RemotePartition, Store, download_verified, verify_blocks};
 
 /// The blocks that one download requests in parallel.
 pub const DOWNLOAD_BLOCKS_MAX: usize = 8;
 /// The objects of a partition whose existence is checked at once.
 pub(crate) const CHECKS_MAX: usize = 8;
+/// The small segments of a partition that are downloaded at once.
+pub(crate) const SEGMENTS_AT_ONCE_MAX: usize = 64;
+
+/// A verified segment.
+#[derive(Debug)]
+pub(crate) struct WholeSegment {
+    pub(crate) object: Bytes,
+    /// The first part of `object`.
+    pub(crate) batches: Bytes,
+    pub(crate) index: Index,
+}
 
 /// What a leader needs to continue a remote log.
 #[derive(Debug)]
@@ -63,23 +75,115 @@ impl Store {
         at: &RemotePartition,
         from: Offset,
     ) -> Result<(Bytes, Offset), RemoteError> {
-        let segment = retry(|| self.segments_from(at, from)).await?[0];
-        let index = retry(|| self.index(&at.name, &segment)).await?;
+        let segment = self.retry(|| self.segments_from(at, from)).await?[0];
+        let index = self.retry(|| self.index(&at.name, &segment)).await?;
         let blocks = index.blocks_from(from);
         let blocks = &blocks[..blocks.len().min(DOWNLOAD_BLOCKS_MAX)];
         let Some(last) = blocks.last().filter(|_| blocks[0].start <= from) else {
             let path = object_path(&at.name, segment.id, SEGMENT);
             return Err(RemoteError::corrupt(&path, format!("no block has offset {from}")));
         };
-        let requests =
-            blocks.chunks(1).map(|chunk| retry(move || self.blocks(&at.name, segment.id, chunk)));
-        let mut batches = Bytes::from(try_join_all(requests.collect::<Vec<_>>()).await?.concat());
-        while let Ok(first) = BatchHeader::parse(&batches)
-            && first.next_offset() <= from
-        {
-            batches = batches.slice(first.size().min(batches.len())..);
+        let requests = blocks
+            .chunks(1)
+            .map(|chunk| self.retry(move || self.blocks(&at.name, segment.id, chunk)));
+        let batches = try_join_all(requests.collect::<Vec<_>>()).await?.concat();
+        Ok((without_batches_before(batches.into(), from), last.end))
+    }
+
+    /// Like [`Self::download`], and within the same memory, but continues with further segments if they are small.
+    ///
+    /// # Errors
+    /// As for [`Self::download`]. A failure in a further segment only ends the result.
+    pub async fn download_ahead(
+        &self,
+        at: &RemotePartition,
+        from: Offset,
+    ) -> Result<(Bytes, Offset), RemoteError> {
+        let mut extents = self.next_segments(at, from).await?;
+        extents.retain(|extent| extent.size_bytes <= self.download_bytes_max());
+        let downloads = extents.iter().map(|extent| self.whole_segment(&at.name, extent));
+        let results = join_all(downloads.collect::<Vec<_>>()).await;
+        let parts: Vec<_> =
+            results.into_iter().map_while(|whole| Some(whole.ok()?.batches)).collect();
+        match extents[..parts.len()].last() {
+            Some(last) => Ok((without_batches_before(parts.concat().into(), from), last.end)),
+            None => self.download(at, from).await,
         }
-        Ok((batches, last.end))
+    }
+
+    /// The segment with the offset `from`, and as many of the next ones as fit into one download with it.
+    ///
+    /// # Errors
+    /// If the manifest or a page is missing or corrupt, or a request fails, several times.
+    pub async fn next_segments(
+        &self,
+        at: &RemotePartition,
+        from: Offset,
+    ) -> Result<Vec<Extent>, RemoteError> {
+        let mut extents = self.retry(|| self.segments_from(at, from)).await?;
+        let mut size_bytes = 0_u64;
+        let fitting = extents.iter().take(SEGMENTS_AT_ONCE_MAX).take_while(|extent| {
+            size_bytes = size_bytes.saturating_add(extent.size_bytes);
+            size_bytes <= self.download_bytes_max()
+        });
+        let count = fitting.count().max(1);
+        extents.truncate(count);
+        Ok(extents)
+    }
+
+    fn download_bytes_max(&self) -> u64 {
+        (DOWNLOAD_BLOCKS_MAX * self.limits.block_bytes_max) as u64
+    }
+
+    /// Downloads the batches and the index with one request.
+    pub(crate) async fn whole_segment(
+        &self,
+        name: &TopicIdPartition,
+        extent: &Extent,
+    ) -> Result<WholeSegment, RemoteError> {
+        let path = object_path(name, extent.id, SEGMENT);
+        let size = extent.size_bytes.saturating_add(extent.index_bytes);
+        let download = || async {
+            self.download_rate.take(size).await;
+            let _turn = self.lookups.acquire().await;
+            self.get(&path, Some(0..size)).await
+        };
+        let verify = |object: &Bytes| {
+            let position =
+                usize::try_from(extent.size_bytes).unwrap_or(usize::MAX).min(object.len());
+            let index = Index::open(&object.slice(position..))?;
+            if index.id != extent.id {
+                return Err("it belongs to another name".to_owned());
+            }
+            let batches = verify_blocks(&object.slice(..position), &index.blocks)?;
+            Ok(WholeSegment { object: object.clone(), batches, index })
+        };
+        download_verified(&path, download, verify).await
+    }
+
+    /// Downloads and checks a result of [`Self::next_segments`].
+    ///
+    /// # Errors
+    /// As for [`Self::verify_segment`].
+    pub async fn verify_segments(
+        &self,
+        at: &RemotePartition,
+        extents: &[Extent],
+    ) -> Result<Vec<Verified>, RemoteError> {
+        let verify = async |extent: Extent| {
+            let start = extent.start.max(at.log.log_start);
+            match self.retry(|| self.whole_segment(&at.name, &extent)).await {
+                // This finds out which of its blocks are affected.
+                Err(error) if error.is_damage() => self.verify_segment(at, start).await,
+                Err(error) => Err(error),
+                Ok(_) => {
+                    let Extent { end, size_bytes, .. } = extent;
+                    Ok(Verified { start, end, size_bytes, damage: None, damage_end: start })
+                }
+            }
+        };
+        let checks: Vec<_> = extents.iter().map(|extent| verify(*extent)).collect();
+        try_join_all(checks).await
     }
 
     /// The markers have the leader epoch of `at`.
@@ -91,7 +195,7 @@ impl Store {
         at: &RemotePartition,
         now: TimestampMs,
     ) -> Result<Continuation, RemoteError> {
-        let manifest = retry(|| self.manifest(at)).await?;
+        let manifest = self.retry(|| self.manifest(at)).await?;
         let markers = markers(&manifest.open, at.log.end, at.leader_epoch, now).freeze();
         Ok(Continuation { markers, cleaned_end: manifest.cleaned_end })
     }
@@ -101,7 +205,7 @@ impl Store {
     /// # Errors
     /// If reading the manifest fails several times.
     pub async fn producers(&self, at: &RemotePartition) -> Result<ProducerHistory, RemoteError> {
-        decode_producers(at, &*retry(|| self.manifest(at)).await?)
+        decode_producers(at, &*self.retry(|| self.manifest(at)).await?)
     }
 
     /// Batches that stand for a damaged segment from the offset `from` on, and start the leader epoch of `at`
@@ -119,7 +223,7 @@ impl Store {
         producers: &[ProducerSummary],
         now: TimestampMs,
     ) -> Result<Bytes, RemoteError> {
-        let end = match retry(|| self.segments_from(at, from)).await {
+        let end = match self.retry(|| self.segments_from(at, from)).await {
             Err(error) if error.is_damage() => at.log.end,
             segments => segments?[0].end,
         };
@@ -156,8 +260,8 @@ impl Store {
         record: Offset,
     ) -> Result<Option<Offset>, RemoteError> {
         let record = record.max(at.log.log_start);
-        let segment = retry(|| self.segments_from(at, record)).await?[0];
-        let index = retry(|| self.index(&at.name, &segment)).await?;
+        let segment = self.retry(|| self.segments_from(at, record)).await?[0];
+        let index = self.retry(|| self.index(&at.name, &segment)).await?;
         let mut own =
             index.aborted.iter().filter(|transaction| transaction.producer_id == producer_id);
         let found = own.find(|transaction| {
@@ -179,21 +283,21 @@ impl Store {
         let mut from = offsets.start.max(at.log.log_start);
         let end = offsets.end.min(at.log.end);
         while from < end {
-            let manifest = retry(|| self.manifest(at)).await?;
-            let mut segments = retry(|| self.segments_from(at, from)).await?;
+            let manifest = self.retry(|| self.manifest(at)).await?;
+            let mut segments = self.retry(|| self.segments_from(at, from)).await?;
             segments.retain(|segment| segment.start < end);
             // The lookups above may have used the cache, so read the manifest and the page again.
             let page = from_offset(&manifest.pages, from).first().map(|page| (page.id, PAGE));
             for (id, kind) in page.into_iter().chain([(manifest.id, MANIFEST)]) {
                 let path = object_path(&at.name, id, kind);
-                if retry(|| self.look_up::<Manifest>(&path, None)).await?.id != id {
+                if self.retry(|| self.look_up::<Manifest>(&path, None)).await?.id != id {
                     return Err(RemoteError::corrupt(&path, "it belongs to another name"));
                 }
             }
             for segments in segments.chunks(CHECKS_MAX) {
                 let checks = segments
                     .iter()
-                    .map(|segment| retry(move || self.download_index(&at.name, segment)));
+                    .map(|segment| self.retry(move || self.download_index(&at.name, segment)));
                 try_join_all(checks.collect::<Vec<_>>()).await?;
             }
             from = segments.last().map_or(end, |segment| segment.end);
@@ -214,12 +318,12 @@ impl Store {
         let mut end = at.log.end;
         let mut size_bytes = 0;
         let checking = async {
-            let manifest = retry(|| self.manifest(at)).await?;
+            let manifest = self.retry(|| self.manifest(at)).await?;
             if let Some(page) = from_offset(&manifest.pages, from).first() {
                 start = page.start.max(at.log.log_start);
                 end = page.end;
             }
-            let segment = retry(|| self.segments_from(at, from)).await?[0];
+            let segment = self.retry(|| self.segments_from(at, from)).await?[0];
             start = segment.start.max(at.log.log_start);
             end = segment.end;
             from = start;
@@ -249,10 +353,10 @@ impl Store {
         at: &RemotePartition,
         from: Offset,
     ) -> Result<Option<Offset>, RemoteError> {
-        let segment = retry(|| self.segments_from(at, from)).await?[0];
-        let index = retry(|| self.index(&at.name, &segment)).await?;
+        let segment = self.retry(|| self.segments_from(at, from)).await?[0];
+        let index = self.retry(|| self.index(&at.name, &segment)).await?;
         for block in index.blocks_from(from).chunks(1).rev() {
-            match retry(|| self.blocks(&at.name, segment.id, block)).await {
+            match self.retry(|| self.blocks(&at.name, segment.id, block)).await {
                 Err(error) if error.is_damage() => return Ok(Some(block[0].end)),
                 result => drop(result?),
             }
@@ -274,7 +378,7 @@ impl Store {
         let mut end = at.log.end;
         let put_list = async |id, kind| {
             let path = object_path(&at.name, id, kind);
-            match retry(|| copy.look_up::<Manifest>(&path, None)).await {
+            match copy.retry(|| copy.look_up::<Manifest>(&path, None)).await {
                 Ok(list) if list.id == id => self.put_back(&path, &list).await.map(drop),
                 Err(error) if !error.is_damage() => Err(error),
                 _ => Ok(()),
@@ -282,28 +386,37 @@ impl Store {
         };
         let putting = async {
             put_list(at.log.manifest, MANIFEST).await?;
-            let manifest = retry(|| self.manifest(at)).await?;
+            let manifest = self.retry(|| self.manifest(at)).await?;
             if let Some(page) = from_offset(&manifest.pages, from).first() {
                 end = page.end;
                 put_list(page.id, PAGE).await?;
             }
-            let segment = retry(|| self.segments_from(at, from)).await?[0];
+            let segment = self.retry(|| self.segments_from(at, from)).await?[0];
             end = segment.end;
             if self.verify_segment(at, from).await?.damage.is_none() {
                 return Ok(());
             }
             // The copy may be older than the manifest, so only this object is read from it.
-            let index = retry(|| copy.download_index(&at.name, &segment)).await?;
-            let batches = retry(|| copy.blocks(&at.name, segment.id, &index.blocks)).await?;
+            let index = copy.retry(|| copy.download_index(&at.name, &segment)).await?;
+            let batches = copy.retry(|| copy.blocks(&at.name, segment.id, &index.blocks)).await?;
             let path = object_path(&at.name, segment.id, SEGMENT);
             let parts = vec![batches, index.seal()];
-            retry(|| self.put(&path, parts.clone(), PutMode::Overwrite)).await
+            self.retry(|| self.put(&path, parts.clone(), PutMode::Overwrite)).await
         };
         match putting.await {
             Err(error) if !error.is_damage() => Err(error),
             _ => Ok(end),
         }
     }
+}
+
+pub(crate) fn without_batches_before(mut batches: Bytes, from: Offset) -> Bytes {
+    while let Ok(first) = BatchHeader::parse(&batches)
+        && first.next_offset() <= from
+    {
+        batches = batches.slice(first.size().min(batches.len())..);
+    }
+    batches
 }
 
 pub(crate) fn decode_producers(

@@ -26,10 +26,10 @@ use crate::format::{
     Backup, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed, backup_path, directory_of,
     from_offset, object_path, parse_object,
 };
-use crate::store::{RemoteError, RemotePartition, Store, download_verified, retry};
+use crate::store::{RemoteError, RemotePartition, Store, download_verified};
 use crate::upload::{NewSegment, summarize};
 
-/// The objects that are checked or deleted at once.
+/// The objects that are checked at once.
 const REQUESTS_MAX: usize = 32;
 
 /// What leaves the bucket.
@@ -92,16 +92,17 @@ impl Store {
         let Some(old) = self.first_segment(at).await? else { return Ok(at.log) };
         let start = at.log.log_start;
         let new_id = || ObjectId { version: at.log.manifest.version + 1, nonce: random::number() };
-        let (batches, extent, index) = self.read_without_prefix(at, &old, end, now).await?;
+        let NewSegment { batches, extent, index, .. } =
+            self.read_without_prefix(at, &old, end, now).await?;
         let id = new_id();
-        let aborted = retry(|| self.index(&at.name, &old)).await?.aborted.clone();
+        let aborted = self.retry(|| self.index(&at.name, &old)).await?.aborted.clone();
         let index = Index { id, aborted, ..index }.seal();
         let new = Extent { id, index_bytes: index.len() as u64, newest: old.newest, ..extent };
         let mut objects = vec![(object_path(&at.name, id, SEGMENT), vec![batches, index])];
 
-        let mut segments = retry(|| self.segments_from(at, start)).await?;
+        let mut segments = self.retry(|| self.segments_from(at, start)).await?;
         segments[0] = new;
-        let mut manifest = Manifest::clone(&*retry(|| self.manifest(at)).await?);
+        let mut manifest = Manifest::clone(&*self.retry(|| self.manifest(at)).await?);
         manifest.id = new_id();
         manifest.pages = from_offset(&manifest.pages, start).to_vec();
         match manifest.pages.first_mut() {
@@ -114,12 +115,12 @@ impl Store {
         }
         objects.push((object_path(&at.name, manifest.id, MANIFEST), vec![manifest.seal()]));
         for (path, parts) in &objects {
-            retry(|| self.put(path, parts.clone(), PutMode::Overwrite)).await?;
+            self.retry(|| self.put(path, parts.clone(), PutMode::Overwrite)).await?;
         }
         // As after an upload: a missing mount accepts objects too.
         self.check_not_empty().await?;
         for (path, _) in &objects {
-            retry(|| self.check_exists(path)).await?;
+            self.retry(|| self.check_exists(path)).await?;
         }
         let extents = manifest.pages.iter().chain(&manifest.segments);
         let size_bytes = extents.map(|extent| extent.size_bytes).sum();
@@ -132,7 +133,7 @@ impl Store {
         segment: &Extent,
         end: Offset,
         now: TimestampMs,
-    ) -> Result<(Bytes, Extent, Index), RemoteError> {
+    ) -> Result<NewSegment, RemoteError> {
         let start = at.log.log_start;
         let corrupt = |reason: String| {
             RemoteError::corrupt(&object_path(&at.name, segment.id, SEGMENT), reason)
@@ -148,12 +149,14 @@ impl Store {
         }
         let built = NewSegment::build(batches.into(), start, &[], self.limits.block_bytes_max, now);
         let built = built.map_err(|error| corrupt(error.to_string()))?;
-        Ok(built.expect("it has the first batch").into_parts())
+        Ok(built.expect("it has the first batch"))
     }
 
     async fn first_segment(&self, at: &RemotePartition) -> Result<Option<Extent>, RemoteError> {
         match at.log.has_records() {
-            true => Ok(retry(|| self.segments_from(at, at.log.log_start)).await?.first().copied()),
+            true => {
+                Ok(self.retry(|| self.segments_from(at, at.log.log_start)).await?.first().copied())
+            }
             false => Ok(None),
         }
     }
@@ -167,7 +170,9 @@ impl Store {
     ) -> Result<bool, RemoteError> {
         let path = object_path(name, id, SEGMENT);
         let check = || async {
-            let Ok(header) = BatchHeader::parse(&self.get_twice(&path, HEADER_BYTES).await?) else {
+            // No checksum covers the base offset of a batch.
+            let Ok(header) = BatchHeader::parse(&self.get_twice(&path, HEADER_BYTES as u64).await?)
+            else {
                 return Ok(true);
             };
             if header.base_offset >= end || header.next_offset() <= end {
@@ -192,17 +197,7 @@ impl Store {
                 checked => checked,
             }
         };
-        retry(checked).await
-    }
-
-    /// The first bytes of an object. No checksum covers the base offset of a batch.
-    async fn get_twice(&self, path: &str, size: usize) -> Result<Bytes, RemoteError> {
-        let bytes = self.get(path, Some(0..size as u64)).await?;
-        if bytes == self.get(path, Some(0..size as u64)).await? {
-            return Ok(bytes);
-        }
-        let source = BucketError::Failed("two downloads returned different bytes".to_owned());
-        Err(RemoteError::Request { operation: "get", path: path.to_owned(), source })
+        self.retry(checked).await
     }
 }
 
@@ -221,7 +216,7 @@ impl Store {
         if names.is_empty() {
             return Ok(found);
         }
-        for number in retry(|| self.backup_numbers()).await? {
+        for number in self.retry(|| self.backup_numbers()).await? {
             // A later backup can have a topic that was created after `image`.
             let older = self.intact_backup(number).await?;
             let older = older.filter(|(backup, _)| backup.sequence <= image.bucket().sequence);
@@ -229,6 +224,20 @@ impl Store {
             let named = topics.filter(|topic| names.contains(&*topic.name) && !topic.is_internal);
             found
                 .extend(named.map(|topic| topic.id).filter(|id| image.stored_topic(*id).is_none()));
+        }
+        Ok(found)
+    }
+
+    /// The topics that any intact backup has.
+    ///
+    /// # Errors
+    /// If a request fails several times.
+    pub async fn backed_up_topics(&self) -> Result<BTreeSet<TopicId>, RemoteError> {
+        let mut found = BTreeSet::new();
+        for number in self.retry(|| self.backup_numbers()).await? {
+            let backup = self.intact_backup(number).await?;
+            let topics = backup.iter().flat_map(|(_, image)| image.stored_topics());
+            found.extend(topics.map(|topic| topic.id));
         }
         Ok(found)
     }
@@ -256,15 +265,18 @@ impl Store {
         self.delete_topics(&erased.topics).await
     }
 
-    async fn delete_topics(&self, topics: &BTreeSet<TopicId>) -> Result<(), RemoteError> {
+    pub(crate) async fn delete_topics(
+        &self,
+        topics: &BTreeSet<TopicId>,
+    ) -> Result<(), RemoteError> {
         if topics.is_empty() {
             return Ok(());
         }
-        let mut names = retry(|| self.partitions(0)).await?;
+        let mut names = self.retry(|| self.partitions(0)).await?;
         names.retain(|name| topics.contains(&name.topic_id));
         for name in names {
             let directory = directory_of(&name);
-            let objects = retry(|| self.list(&directory, UNEXPECTED_NAMES)).await?;
+            let objects = self.retry(|| self.list(&directory, UNEXPECTED_NAMES)).await?;
             let own = objects.iter().filter(|object| parse_object(object).is_some());
             self.delete_all(&name, own.map(|object| format!("{directory}/{object}")).collect())
                 .await?;
@@ -276,9 +288,9 @@ impl Store {
         &self,
         RemotePrefix { at, end, may_be_uploading, .. }: &RemotePrefix,
     ) -> Result<BTreeSet<ObjectId>, RemoteError> {
-        let live = retry(|| self.objects_of(at)).await?;
+        let live = self.retry(|| self.objects_of(at)).await?;
         let directory = directory_of(&at.name);
-        let names = retry(|| self.list(&directory, 2 * live.len() + UNEXPECTED_NAMES)).await?;
+        let names = self.retry(|| self.list(&directory, 2 * live.len() + UNEXPECTED_NAMES)).await?;
         let segments = names.iter().filter(|name| name.ends_with(SEGMENT));
         let mut candidates: Vec<_> = segments.filter_map(|name| parse_object(name)).collect();
         candidates.retain(|id| {
@@ -301,7 +313,7 @@ impl Store {
         segments: &BTreeMap<TopicIdPartition, BTreeSet<ObjectId>>,
         sequence: u64,
     ) -> Result<(), RemoteError> {
-        let numbers = retry(|| self.backup_numbers()).await?;
+        let numbers = self.retry(|| self.backup_numbers()).await?;
         let mut replaced = BTreeSet::new();
         let mut held_starts = BTreeMap::new();
         for number in numbers.iter().filter(|_| !erased.prefixes.is_empty()) {
@@ -344,7 +356,8 @@ impl Store {
                 image.apply_all(&records).expect("the records are planned on this image");
                 let sealed = Backup { snapshot: image.to_snapshot(), ..backup }.seal();
                 let path = backup_path(number);
-                retry(|| self.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await?;
+                self.check_owner().await?;
+                self.retry(|| self.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await?;
             }
         }
         Ok(())
@@ -358,7 +371,11 @@ impl Store {
         &self,
         number: u64,
     ) -> Result<Option<(Backup, MetadataImage)>, RemoteError> {
-        match retry(|| self.backup(number)).await.and_then(|backup| Ok((backup.image()?, backup))) {
+        match self
+            .retry(|| self.backup(number))
+            .await
+            .and_then(|backup| Ok((backup.image()?, backup)))
+        {
             Ok((image, backup)) => Ok(Some((backup, image))),
             Err(error) if error.is_damage() => Ok(None),
             Err(error) => Err(error),
@@ -370,12 +387,9 @@ impl Store {
         name: &TopicIdPartition,
         paths: Vec<String>,
     ) -> Result<(), RemoteError> {
-        for paths in paths.chunks(REQUESTS_MAX) {
-            let deletions = paths.iter().map(|path| retry(|| self.delete(path)));
-            try_join_all(deletions.collect::<Vec<_>>()).await?;
-        }
+        self.delete_as_owner(&paths).await?;
         let directory = directory_of(name);
-        retry(|| self.delete_unfinished(&directory)).await
+        self.retry(|| self.delete_unfinished(&directory)).await
     }
 }
 

@@ -13,6 +13,10 @@ pub(crate) const PARTITIONS: &str = "p";
 pub(crate) const BACKUPS: &str = "backup";
 /// Backups that an operator has given up. Nothing reads or deletes them.
 pub(crate) const RETIRED: &str = "retired";
+/// See [`crate::ownership`].
+pub(crate) const MARK: &str = "owner";
+/// See [`crate::origins`].
+pub(crate) const ORIGINS: &str = "origins";
 pub(crate) const SEGMENT: &str = "segment";
 pub(crate) const PAGE: &str = "page";
 pub(crate) const MANIFEST: &str = "manifest";

@@ -6,6 +6,7 @@ use varve_protocol::messages::commit_remote_logs::{CompletedUpload, RemoteLog};
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TimestampMs};
 use varve_sabotage::{self as sabotage, Sabotage};
 
+use crate::merge::MergeLimits;
 use crate::store::RemotePartition;
 use crate::upload::{Retention, RetentionPlan};
 
@@ -24,6 +25,7 @@ pub struct Rules {
     pub retention: Option<Retention>,
     /// `retention.ms` and `retention.bytes`.
     pub limits: [Option<u64>; 2],
+    pub merge: MergeLimits,
     pub purpose: Purpose,
     pub is_compacted: bool,
     /// Whether the topic itself has that setting, and not just by a default.

@@ -4,15 +4,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::messages::commit_remote_logs::{ObjectId, RemoteCommit, RemoteLog};
 use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
-use varve_runtime::clock;
 use varve_runtime::metrics::Counter;
+use varve_runtime::{clock, random};
 use varve_sabotage::{self as sabotage, Sabotage};
 
 use crate::bucket::{Bucket, BucketError, BucketFuture, OBJECT_BYTES_MAX, PutMode};
@@ -20,6 +22,7 @@ use crate::format::{
     BACKUPS, BlockEntry, Extent, Index, MANIFEST, Manifest, PAGE, SEGMENT, Sealed, from_offset,
     object_path,
 };
+use crate::ownership::Owner;
 use crate::rate::Rate;
 
 /// The manifests, pages and indexes that are downloaded at once. With fewer than the cache has blocks, partitions
@@ -30,9 +33,13 @@ const BYTES_PER_SECOND_MIN: u64 = 512 << 10;
 /// How often the deadline of a request of unknown size doubles, once after each timeout.
 const DOUBLINGS_MAX: u32 = 4;
 const SLOW_PATHS_MAX: usize = 10_000;
-/// For a request within a long job, which would otherwise start again.
-const ATTEMPTS_MAX: u32 = 3;
-const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+/// After any error. A missing mount, for example, looks like damage.
+const ATTEMPTS_MIN: u32 = 3;
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+/// How long a request is repeated while the store asks for fewer requests. A job then reports that, and continues.
+const THROTTLED_TIME_MAX: Duration = Duration::from_secs(8);
+/// The same for [`Store::patient`], after any error that may pass.
+const PATIENCE: Duration = Duration::from_mins(3);
 /// The memory of a cached list without its entries, and of one entry.
 const LIST_BYTES: usize = 256;
 const ENTRY_BYTES: usize = 64;
@@ -59,6 +66,8 @@ pub struct TierLimits {
     /// The deadline of a small request.
     pub request_timeout: Duration,
     pub backups_kept: usize,
+    /// How often the controller renews its mark in the bucket.
+    pub mark_interval: Duration,
 }
 
 impl TierLimits {
@@ -94,6 +103,7 @@ impl Default for TierLimits {
             searches_max: 4,
             request_timeout: Duration::from_secs(20),
             backups_kept: 12,
+            mark_interval: Duration::from_secs(10),
         }
     }
 }
@@ -143,6 +153,8 @@ pub enum RemoteError {
          with the URL of this bucket"
     )]
     NeedsMigration(u64),
+    #[error("cluster {0} has taken the bucket over, so this cluster deletes nothing in it")]
+    TakenOver(String),
 }
 
 impl RemoteError {
@@ -155,6 +167,18 @@ impl RemoteError {
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Corrupt { .. }) || self.is(&BucketError::NotFound)
+    }
+
+    /// Whether the same request may succeed later.
+    #[must_use]
+    pub fn may_pass(&self) -> bool {
+        use BucketError::{Failed, Throttled, TimedOut};
+        matches!(self, Self::Request { source: Failed(_) | Throttled(_) | TimedOut, .. })
+    }
+
+    fn unstable(path: &str) -> Self {
+        let source = BucketError::Failed("two downloads returned different bytes".to_owned());
+        Self::Request { operation: "get", path: path.to_owned(), source }
     }
 
     pub(crate) fn corrupt(path: &str, reason: impl Into<String>) -> Self {
@@ -188,14 +212,15 @@ impl RemotePartition {
 /// The objects of one bucket.
 #[derive(Debug)]
 pub struct Store {
-    bucket: Arc<dyn Bucket>,
+    pub(crate) bucket: Arc<dyn Bucket>,
     pub(crate) limits: TierLimits,
     pub(crate) metrics: Arc<TierMetrics>,
-    pub upload_rate: Rate,
-    pub download_rate: Rate,
+    pub upload_rate: Arc<Rate>,
+    pub download_rate: Arc<Rate>,
+    is_patient: bool,
     /// Held for a lookup or an insertion.
     lists: Mutex<Lists>,
-    lookups: Semaphore,
+    pub(crate) lookups: Semaphore,
     /// Each running write holds a clone.
     writes: Arc<()>,
     /// How often the deadline for a path has doubled. Held for a lookup or an insertion.
@@ -204,6 +229,9 @@ pub struct Store {
     timeouts: Mutex<[Option<MonotonicMs>; 4]>,
     /// The newest backup in the last listing.
     pub(crate) seen_backup: Mutex<Option<u64>>,
+    pub(crate) owner: Owner,
+    /// Whether [`Bucket::keeps_deleted`] rests on a response.
+    pub(crate) has_deleted: AtomicBool,
 }
 
 /// Manifests, pages and indexes. The oldest ones are evicted first.
@@ -227,14 +255,62 @@ impl Store {
             bucket,
             limits,
             metrics,
-            upload_rate: Rate::default(),
-            download_rate: Rate::default(),
+            upload_rate: Arc::default(),
+            download_rate: Arc::default(),
+            is_patient: false,
             lists: Mutex::default(),
             lookups: Semaphore::new(LOOKUPS_MAX),
             writes: Arc::default(),
             slow_paths: Mutex::default(),
             timeouts: Mutex::default(),
             seen_backup: Mutex::default(),
+            owner: Owner::default(),
+            has_deleted: AtomicBool::new(false),
+        }
+    }
+
+    /// The same bucket and rates, for long work that nobody repeats after a failure.
+    #[must_use]
+    pub fn patient(&self) -> Self {
+        Self {
+            upload_rate: Arc::clone(&self.upload_rate),
+            download_rate: Arc::clone(&self.download_rate),
+            is_patient: true,
+            ..Self::new(Arc::clone(&self.bucket), self.limits, Arc::clone(&self.metrics))
+        }
+    }
+
+    /// Repeats a request that fails, with exponential backoff.
+    pub(crate) async fn retry<T, F: Future<Output = Result<T, RemoteError>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T, RemoteError> {
+        let mut backoff = RETRY_BACKOFF;
+        let mut failing_since = None;
+        loop {
+            let error = match request().await {
+                Ok(result) => return Ok(result),
+                Err(error) => error,
+            };
+            let since = *failing_since.get_or_insert_with(clock::now);
+            if backoff.failures() + 1 >= ATTEMPTS_MIN
+                && clock::since(since) >= self.patience(&error)
+            {
+                return Err(error);
+            }
+            let jitter = match error.may_pass() {
+                true => Jitter(random::number() as f64 / u64::MAX as f64),
+                false => Jitter::NONE,
+            };
+            tokio::time::sleep(backoff.next(jitter)).await;
+        }
+    }
+
+    fn patience(&self, error: &RemoteError) -> Duration {
+        match error {
+            _ if self.is_patient && error.may_pass() => PATIENCE,
+            RemoteError::Request { source: BucketError::Throttled(_), .. } => THROTTLED_TIME_MAX,
+            _ => Duration::ZERO,
         }
     }
 
@@ -280,6 +356,15 @@ impl Store {
         Ok(bytes)
     }
 
+    /// The first bytes of an object, where no checksum covers them.
+    pub(crate) async fn get_twice(&self, path: &str, size: u64) -> Result<Bytes, RemoteError> {
+        let bytes = self.get(path, Some(0..size)).await?;
+        if bytes == self.get(path, Some(0..size)).await? {
+            return Ok(bytes);
+        }
+        Err(RemoteError::unstable(path))
+    }
+
     pub(crate) async fn check_exists(&self, path: &str) -> Result<(), RemoteError> {
         self.get(path, Some(0..1)).await.map(drop)
     }
@@ -300,7 +385,9 @@ impl Store {
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<(), RemoteError> {
-        self.request(Operation::Delete, path, Size::Known(0), self.bucket.delete(path)).await
+        self.request(Operation::Delete, path, Size::Known(0), self.bucket.delete(path)).await?;
+        self.has_deleted.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     pub(crate) async fn delete_unfinished(&self, directory: &str) -> Result<(), RemoteError> {
@@ -375,7 +462,7 @@ impl Store {
         self.load_manifest(name, page.id, PAGE).await
     }
 
-    async fn load_manifest(
+    pub(crate) async fn load_manifest(
         &self,
         name: &TopicIdPartition,
         id: ObjectId,
@@ -500,10 +587,10 @@ impl Store {
     /// # Errors
     /// If a request fails several times.
     pub async fn put_back(&self, path: &str, manifest: &Manifest) -> Result<bool, RemoteError> {
-        match retry(|| self.look_up::<Manifest>(path, None)).await {
+        match self.retry(|| self.look_up::<Manifest>(path, None)).await {
             Ok(found) if found.id == manifest.id => return Ok(false),
             Err(error) if !error.is_damage() => return Err(error),
-            _ => retry(|| self.put(path, vec![manifest.seal()], PutMode::Overwrite)).await?,
+            _ => self.retry(|| self.put(path, vec![manifest.seal()], PutMode::Overwrite)).await?,
         }
         Ok(true)
     }
@@ -564,11 +651,10 @@ pub(crate) async fn download_verified<T, F: Future<Output = Result<Bytes, Remote
             return Err(RemoteError::corrupt(path, reason));
         }
     }
-    let source = BucketError::Failed("two downloads returned different bytes".to_owned());
-    Err(RemoteError::Request { operation: "get", path: path.to_owned(), source })
+    Err(RemoteError::unstable(path))
 }
 
-fn verify_blocks(bytes: &Bytes, blocks: &[BlockEntry]) -> Result<Bytes, String> {
+pub(crate) fn verify_blocks(bytes: &Bytes, blocks: &[BlockEntry]) -> Result<Bytes, String> {
     let mut rest = &bytes[..];
     for block in blocks {
         let part = usize::try_from(block.size_bytes).ok().and_then(|size| rest.split_off(..size));
@@ -584,19 +670,6 @@ fn verify_blocks(bytes: &Bytes, blocks: &[BlockEntry]) -> Result<Bytes, String> 
         0 => Ok(bytes.clone()),
         _ => Err("the store returned another range".to_owned()),
     }
-}
-
-/// Repeats a request that fails.
-pub(crate) async fn retry<T, F: Future<Output = Result<T, RemoteError>>>(
-    request: impl Fn() -> F,
-) -> Result<T, RemoteError> {
-    for attempt in 1..ATTEMPTS_MAX {
-        match request().await {
-            Ok(result) => return Ok(result),
-            Err(_) => tokio::time::sleep(RETRY_BACKOFF * attempt).await,
-        }
-    }
-    request().await
 }
 
 #[cfg(test)]
@@ -673,11 +746,11 @@ mod tests {
     async fn large_transfers_get_enough_time() {
         let store = Store::new(Arc::new(SlowBucket), TierLimits::default(), Arc::default());
         let path = backup_path(1);
-        retry(|| store.get(&path, None)).await.unwrap();
-        retry(|| store.list("garbage", 0)).await.unwrap();
+        store.retry(|| store.get(&path, None)).await.unwrap();
+        store.retry(|| store.list("garbage", 0)).await.unwrap();
         let part = Bytes::from(vec![0; 16 << 20]);
         let upload = || store.put("segment", vec![part.clone()], PutMode::Overwrite);
-        let (first, second) = tokio::join!(retry(upload), retry(upload));
+        let (first, second) = tokio::join!(store.retry(upload), store.retry(upload));
         assert!(first.is_ok() && second.is_ok());
     }
 

@@ -4,6 +4,7 @@
 //! offsets, so copies would overlap after a failover.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::try_join_all;
@@ -15,12 +16,15 @@ use varve_storage::{AbortedTransaction, Disk, LogReader, ProducerHistory, ReadEr
 
 use crate::backups::OwnerError;
 use crate::bucket::PutMode;
-use crate::download::{CHECKS_MAX, decode_producers, empty_batch};
+use crate::copy::BucketCopy;
+use crate::download::{CHECKS_MAX, decode_producers, empty_batch, without_batches_before};
 use crate::format::{
     AbortedEntry, BlockEntry, EpochStart, Extent, Index, MANIFEST, Manifest, OpenTransaction, PAGE,
     SEGMENT, Sealed, from_offset, object_path,
 };
-use crate::store::{RemoteError, RemotePartition, Store, TierLimits, retry};
+use crate::merge::MergeLimits;
+use crate::store::{RemoteError, RemotePartition, Store, TierLimits};
+use crate::transfers::TransferMemory;
 
 /// The corrupt offsets that one segment stands for.
 const SKIPPED_MAX: usize = 100_000;
@@ -30,9 +34,9 @@ const RESTORED_PRODUCER: i64 = 1 << 62;
 /// A segment in memory, before its upload.
 #[derive(Debug)]
 pub struct NewSegment {
-    batches: Bytes,
-    extent: Extent,
-    index: Index,
+    pub(crate) batches: Bytes,
+    pub(crate) extent: Extent,
+    pub(crate) index: Index,
     epochs: Vec<EpochStart>,
     /// For each transactional producer in it: the transaction that is open at its end.
     open: BTreeMap<ProducerId, Option<OpenTransaction>>,
@@ -209,10 +213,6 @@ impl NewSegment {
     pub fn end(&self) -> Offset {
         self.extent.end
     }
-
-    pub(crate) fn into_parts(self) -> (Bytes, Extent, Index) {
-        (self.batches, self.extent, self.index)
-    }
 }
 
 fn add_epoch(epochs: &mut Vec<EpochStart>, next: EpochStart) {
@@ -364,32 +364,37 @@ impl Store {
     }
 }
 
-impl Store {
-    /// Copies the records of `at` in `source` to the new partition `name`, and returns its pointer. The batches get other
+impl BucketCopy<'_> {
+    /// Copies the records of `at` to the new partition `name`, and returns its pointer. The batches get other
     /// producer IDs: their producers may still run, and the new log would take their first batches for duplicates.
     ///
     /// # Errors
     /// If an object is missing or corrupt, or a request fails, several times.
     pub async fn copy_log(
-        &self,
-        source: &Self,
-        at: &RemotePartition,
+        self,
+        at: RemotePartition,
         name: TopicIdPartition,
         now: TimestampMs,
     ) -> Result<RemoteLog, OwnerError> {
+        let Self { from, to, memory, copied_bytes } = self;
         let empty = RemoteLog::default().starting_at(at.log.log_start);
         if !at.log.has_records() {
             return Ok(empty);
         }
-        let manifest = retry(|| source.manifest(at)).await?;
-        let mut upload = self.replace_log(&RemotePartition { name, log: empty, ..*at }, now);
+        let manifest = from.retry(|| from.manifest(&at)).await?;
+        let mut upload = to.replace_log(&RemotePartition { name, log: empty, ..at }, now);
         if at.log.is_copy() {
             upload.mark_as_copy(manifest.cleaned_end);
         }
         while upload.end() < at.log.end {
-            let segment = source.read_for_copy(at, upload.end(), now).await?;
-            upload.add(vec![segment]).await?;
+            let extents = from.next_segments(&at, upload.end()).await?;
+            let bytes: u64 = extents.iter().map(|extent| extent.size_bytes).sum();
+            // The objects, and their changed copies.
+            let _memory = memory.take(2 * bytes).await;
+            let reads = extents.iter().map(|extent| from.read_for_copy(&at, extent, now));
+            upload.add(try_join_all(reads.collect::<Vec<_>>()).await?).await?;
             upload.producers = ProducerHistory::default();
+            copied_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         let renamed = |open: &OpenTransaction| OpenTransaction {
             producer_id: restored_producer(open.producer_id),
@@ -398,23 +403,19 @@ impl Store {
         upload.next.open = manifest.open.iter().map(renamed).collect();
         upload.finish(at.log.committed_end()).await
     }
+}
 
-    /// The segment with the offset `start`, from there on, with the producer IDs of a restored topic.
+impl Store {
+    /// A segment from the start of its pointer on, with the producer IDs of a restored topic.
     async fn read_for_copy(
         &self,
         at: &RemotePartition,
-        start: Offset,
+        extent: &Extent,
         now: TimestampMs,
     ) -> Result<NewSegment, RemoteError> {
-        let extent = retry(|| self.segments_from(at, start)).await?[0];
-        let index = retry(|| self.index(&at.name, &extent)).await?;
-        let mut batches = Vec::new();
-        let mut from = start;
-        while from < extent.end {
-            let (part, next) = self.download(at, from).await?;
-            batches.extend_from_slice(&part);
-            from = next;
-        }
+        let start = extent.start.max(at.log.log_start);
+        let whole = self.retry(|| self.whole_segment(&at.name, extent)).await?;
+        let mut batches = without_batches_before(whole.batches, start).to_vec();
         let mut position = 0;
         while let Ok(header) = BatchHeader::parse(&batches[position..]) {
             let batch = &mut batches[position..position + header.size()];
@@ -435,7 +436,7 @@ impl Store {
             built.map_err(|error| RemoteError::corrupt(&path(), error.to_string()))?.ok_or_else(
                 || RemoteError::corrupt(&path(), format!("it has no batch for offset {start}")),
             )?;
-        segment.index.aborted = index.aborted.iter().map(renamed).collect();
+        segment.index.aborted = whole.index.aborted.iter().map(renamed).collect();
         Ok(segment)
     }
 }
@@ -501,6 +502,32 @@ impl Upload<'_> {
         &mut self.producers
     }
 
+    /// Like [`Self::add`], but a single small segment takes in its predecessors.
+    ///
+    /// # Errors
+    /// As for [`Self::add`].
+    pub async fn add_merging(
+        &mut self,
+        mut segments: Vec<NewSegment>,
+        limits: MergeLimits,
+        memory: &TransferMemory,
+    ) -> Result<(), RemoteError> {
+        let [new] = &mut segments[..] else { return self.add(segments).await };
+        let earlier = limits.choose(&self.next.segments, &new.extent).to_vec();
+        let earlier_bytes: u64 = earlier.iter().map(|extent| extent.size_bytes).sum();
+        // A lost range would grow to the whole merged segment.
+        let is_wanted = !earlier.is_empty() && self.log.lost().is_empty();
+        // The downloads, and the merged copy of all batches.
+        let bytes = 2 * earlier_bytes + new.extent.size_bytes;
+        let permit = is_wanted.then(|| memory.try_take(bytes)).flatten();
+        if permit.is_some() && self.store.merge(&self.name, &earlier, new).await {
+            self.next.segments.truncate(self.next.segments.len() - earlier.len());
+            self.log.end = earlier[0].start;
+            self.log.size_bytes = self.log.size_bytes.saturating_sub(earlier_bytes);
+        }
+        self.add(segments).await
+    }
+
     /// Writes segments in parallel.
     ///
     /// # Errors
@@ -535,7 +562,7 @@ impl Upload<'_> {
         let store = self.store;
         let put = |path: String, parts: Vec<Bytes>| async move {
             store.upload_rate.take(parts[0].len() as u64).await;
-            retry(|| store.put(&path, parts.clone(), PutMode::Overwrite)).await
+            store.retry(|| store.put(&path, parts.clone(), PutMode::Overwrite)).await
         };
         let requests: Vec<_> = objects.into_iter().map(|(path, parts)| put(path, parts)).collect();
         try_join_all(requests).await.map(drop)
@@ -554,12 +581,12 @@ impl Upload<'_> {
         }
         let path = object_path(&name, next.id, MANIFEST);
         let sealed = next.seal();
-        retry(|| store.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await?;
+        store.retry(|| store.put(&path, vec![sealed.clone()], PutMode::Overwrite)).await?;
         written.push(path);
         // A missing mount accepts objects too. The first check fails while it is missing, the second after its return.
         store.check_not_empty().await?;
         for paths in written.chunks(CHECKS_MAX) {
-            try_join_all(paths.iter().map(|path| retry(|| store.check_exists(path)))).await?;
+            try_join_all(paths.iter().map(|path| store.retry(|| store.check_exists(path)))).await?;
         }
         // A count that is too high would make a leader set committed records aside.
         let room = usize::try_from(high_watermark.0 - log.end.0).unwrap_or(0);

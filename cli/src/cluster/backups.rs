@@ -1,32 +1,32 @@
 //! `varve cluster backup` and `varve cluster restore`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Subcommand;
-use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
-use varve_client::backups::{BackupDamage, BackupDescription, BackupTopic};
+use varve_client::backups::{BackupDamage, BackupDescription, BackupTopic, RestoreProgress};
 use varve_client::history::OperationState;
-use varve_client::{Admin, BackupSource, ErrorCode, IsolationLevel, OffsetSpec, TopicPartition};
+use varve_client::{
+    Admin, BackupSource, ErrorCode, IsolationLevel, OffsetSpec, RestoreOptions, TopicPartition,
+};
 use varve_inspect::ask_each;
 use varve_inspect::history::{self, last_removal};
 use varve_inspect::timestamp::readable;
 use varve_inspect::units::{plural, size, span};
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
+use varve_protocol::vocabulary::TopicId;
 
 use super::bucket_repair;
 use crate::confirmation::{ConfirmArgs, Confirmation, Risk};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
+use crate::history::print_new_readers;
 use crate::output::{OutputArgs, print_json, print_note, print_text};
 use crate::progress::Progress;
-use crate::style::Style;
+use crate::style::{Style, one_line};
 use crate::table::Table;
 
-/// The partitions that are verified at once.
-const VERIFICATIONS_MAX: usize = 4;
-/// A restore is requested again so often while the controller is still at work.
-const TIMEOUTS_MAX: u32 = 90;
 /// After this time, a command says what it waits for.
 const NOTICE_DELAY: Duration = Duration::from_secs(4);
 /// A restore stops waiting for partitions after so many notices about a failure.
@@ -88,6 +88,9 @@ pub(crate) struct SourceArgs {
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     source: SourceArgs,
+    /// Copy the backup to this empty bucket or prefix, which the restored cluster then uses; the backup's cluster can keep running
+    #[arg(long, value_name = "URL", conflicts_with = "topic")]
+    to: Option<String>,
     /// Restore only this topic, into a running cluster; TOPIC@ID restores it as it was before that operation in varve history
     #[arg(long, value_name = "TOPIC", conflicts_with = "ignore_damaged_offsets")]
     topic: Option<String>,
@@ -150,7 +153,12 @@ async fn list(admin: &Admin, url: Option<&str>, output: &OutputArgs) -> Result<(
     let mut table =
         Table::new(["BACKUP", "WRITTEN", "COMPLETE-UNTIL", "TOPICS", "BYTES", "CLUSTER"]);
     let time = |time_ms| if time_ms > 0 { readable(time_ms) } else { "-".to_owned() };
-    for backup in admin.list_backups(url).await?.into_iter().filter(|backup| backup.is_kept) {
+    let backups = admin.list_backups(url).await?;
+    if backups.is_empty() {
+        return Err(CliError::failed("the bucket has no backup")
+            .help("check the URL, and the endpoint or the mount of the brokers"));
+    }
+    for backup in backups.into_iter().filter(|backup| backup.is_kept) {
         if backup.is_corrupt {
             print_note(&format!("warning: backup {} is corrupt", backup.number));
             continue;
@@ -337,53 +345,57 @@ fn left_out(backup: &BackupDescription) -> Vec<String> {
     warnings.into_iter().flatten().collect()
 }
 
-async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Result<(), CliError> {
-    let backup = admin.describe_backup(source).await?;
+struct Damage {
+    topic: String,
+    topic_id: TopicId,
+    partition: i32,
+    range: BackupDamage,
+}
+
+async fn find_damage(
+    admin: &Admin,
+    backup: &BackupDescription,
+    is_wanted: impl Fn(&BackupTopic) -> bool,
+) -> Result<Vec<Damage>, CliError> {
+    let topics = || backup.topics.iter().filter(|topic| is_wanted(topic));
     let progress = Progress::of_bytes("verifying");
-    let total = backup.topics.iter().map(size_of).sum();
-    progress.set_left(total);
-    let partitions = backup
-        .topics
-        .iter()
-        .flat_map(|topic| (0..).zip(&topic.partitions).map(move |(index, _)| (topic, index)));
-    let checks = stream::iter(partitions).map(async |(topic, index)| {
-        (
-            topic,
-            index,
-            admin.verify_backup(&backup, topic, index, |bytes| progress.add(bytes)).await,
-        )
-    });
-    let mut table = Table::new(["TOPIC", "PARTITION", "FIRST-OFFSET", "LAST-OFFSET", "PROBLEM"]);
-    let checks = checks.buffered(VERIFICATIONS_MAX).collect::<Vec<_>>().await;
-    let mut count = 0;
+    progress.set_left(topics().map(size_of).sum());
+    let partitions: Vec<_> = topics()
+        .flat_map(|topic| (0..).zip(&topic.partitions).map(move |(index, _)| (topic, index)))
+        .collect();
+    let results = admin.verify_partitions(backup, &partitions, |bytes| progress.add(bytes)).await;
     progress.finish();
+    let mut found = Vec::new();
+    for ((topic, partition), ranges) in partitions.into_iter().zip(results?) {
+        let topic_id = topic.topic_id;
+        let name = |range| Damage { topic: topic.name.clone(), topic_id, partition, range };
+        found.extend(ranges.into_iter().map(name));
+    }
+    Ok(found)
+}
+
+async fn verify(admin: &Admin, source: &BackupSource, output: &OutputArgs) -> Result<(), CliError> {
+    let backup = admin.describe_whole_backup(source).await?;
+    let total = backup.topics.iter().map(size_of).sum();
+    let mut damage = find_damage(admin, &backup, |_| true).await?;
     // The cluster deletes the objects of a backup that has expired during a long check.
-    let newest = admin.describe_backup(&BackupSource { number: None, ..source.clone() }).await;
+    let newest =
+        admin.describe_whole_backup(&BackupSource { number: None, ..source.clone() }).await;
     let newest = newest.ok().filter(|newest| newest.oldest_number > backup.number);
-    for (topic, index, result) in checks {
-        let is_kept = |damage: &BackupDamage| {
-            let old = topic.partitions[index as usize];
-            newest.as_ref().is_none_or(|newest| {
-                let now = newest
-                    .topics
-                    .iter()
-                    .find(|current| current.topic_id == topic.topic_id)
-                    .and_then(|current| current.partitions.get(index as usize));
-                now.is_some_and(|log| {
-                    log.replaced_at == old.replaced_at && log.log_start < damage.end
-                })
-            })
-        };
-        for BackupDamage { start, end, reason, .. } in result?.into_iter().filter(is_kept) {
-            table.row([
-                topic.name.clone().into(),
-                index.into(),
-                start.0.into(),
-                (end.0 - 1).into(),
-                reason.into(),
-            ]);
-            count += 1;
-        }
+    if let Some(newest) = &newest {
+        let suspects: BTreeSet<_> = damage.iter().map(|found| found.topic_id).collect();
+        damage = find_damage(admin, newest, |topic| suspects.contains(&topic.topic_id)).await?;
+    }
+    let count = damage.len();
+    let mut table = Table::new(["TOPIC", "PARTITION", "FIRST-OFFSET", "LAST-OFFSET", "PROBLEM"]);
+    for Damage { topic, partition, range, .. } in damage {
+        table.row([
+            topic.into(),
+            partition.into(),
+            range.start.0.into(),
+            (range.end.0 - 1).into(),
+            range.reason.into(),
+        ]);
     }
     if output.is_json() {
         print_json(
@@ -423,30 +435,32 @@ pub(super) async fn restore(
     if let Some(topic) = &arguments.topic {
         return restore_topic(connection, &admin, topic, arguments).await;
     }
-    let backup = admin.plan_restore(&arguments.source.parse()).await?;
-    let notes: String =
-        consequences(&backup).iter().map(|consequence| format!("\n- {consequence}")).collect();
-    print_text(&format!(
-        "{}\n\nBefore you restore:{notes}",
-        describe(&backup, Some(backup.broker_count))
-    ))?;
-    let question = format!("Restore backup {}, and take over its bucket?", backup.number);
+    let options = RestoreOptions {
+        destination: arguments.to.clone(),
+        ignores_damaged_offsets: arguments.ignore_damaged_offsets,
+    };
+    let backup = admin.plan_restore_with(&arguments.source.parse(), &options).await?;
+    print_plan(&backup, &consequences(&backup, &options))?;
+    let question = match &options.destination {
+        Some(url) => format!("Restore backup {}, and copy it to {url}?", backup.number),
+        None => format!("Restore backup {}, and take over its bucket?", backup.number),
+    };
     let confirm = ConfirmArgs { yes: arguments.yes, dry_run: arguments.dry_run };
     Confirmation::new(question, Risk::Wide).ask(connection, &admin, confirm).await?;
-    let mut timeouts = 0;
-    while let Err(error) = admin.restore(&backup, arguments.ignore_damaged_offsets).await {
-        timeouts += 1;
-        if error.code() != Some(ErrorCode::RequestTimedOut) || timeouts == TIMEOUTS_MAX {
-            return Err(match error.code() {
-                // The message of a refusal has its own advice.
-                Some(ErrorCode::InvalidRequest) => error.into(),
-                _ => CliError::from(error).help(
-                    "check with varve topic list whether the topics exist; if not, repeat the command",
-                ),
-            });
-        }
-        print_note(&format!("still waiting: {error}"));
+    if options.destination.is_none() {
+        print_note("checking that no cluster uses the bucket, which takes about half a minute");
     }
+    let progress = Progress::of_bytes("copying");
+    let restored = admin.restore_with(&backup, &options, |copy| show(&progress, copy)).await;
+    progress.finish();
+    let topics = restored.map_err(|error| match error.code() {
+        // The message of a refusal has its own advice.
+        Some(ErrorCode::InvalidRequest) => error.into(),
+        _ => CliError::from(error).help(
+            "check with varve topic list whether the topics exist; if not, repeat the command",
+        ),
+    })?;
+    print_paused(&topics);
     if arguments.ignore_damaged_offsets {
         print_note(
             "the log of the controller names damaged offsets; check your groups with varve group describe",
@@ -477,18 +491,10 @@ async fn restore_topic(
         }
         _ => error.into(),
     })?;
-    let notes = [
-        "Records keep their offsets. No offsets of groups are restored.".to_owned(),
-        "The topic gets its settings from the backup, so retention deletes the records that have become too old.".to_owned(),
-    ];
-    let notes = notes
-        .into_iter()
-        .chain(left_out(&backup).iter().map(|warning| sentence(warning)).collect::<Vec<_>>());
-    let notes: String = notes.map(|note| format!("\n- {note}")).collect();
-    print_text(&format!(
-        "{}\n\nBefore you restore:{notes}",
-        describe(&backup, Some(backup.broker_count))
-    ))?;
+    let mut notes =
+        vec!["Records keep their offsets. No offsets of groups are restored.".to_owned()];
+    notes.extend(left_out(&backup).iter().map(|warning| sentence(warning)));
+    print_plan(&backup, &notes)?;
     // A name with an ID has no history.
     let events = admin.history(Some(name), 0, REMOVALS_SEARCHED_MAX).await.unwrap_or_default();
     if let Some(removal) = last_removal(&events, name)
@@ -505,28 +511,52 @@ async fn restore_topic(
     }
     let question = format!("Create the topic {new_name} from backup {}?", backup.number);
     let confirm = ConfirmArgs { yes: arguments.yes, dry_run: arguments.dry_run };
-    Confirmation::new(question, Risk::Named).ask(connection, admin, confirm).await?;
-    // The controller copies all records, which has no time limit.
-    while let Err(error) = admin.restore_topic(&backup, name, new_name).await {
-        if error.code() != Some(ErrorCode::RequestTimedOut) {
-            return Err(CliError::from(error).help(
-                "check with varve topic list whether the topic exists; if not, repeat the command",
-            ));
-        }
-        print_note(
-            "still waiting: the controller copies the records, and continues if you interrupt this",
-        );
-    }
+    let readers = &backup.new_readers;
+    print_new_readers(readers);
+    let risk = Risk::wide_if(!readers.is_empty());
+    Confirmation::new(question, risk).ask(connection, admin, confirm).await?;
+    let progress = Progress::of_bytes("copying");
+    let restoring =
+        admin.restore_topic_for(&backup, name, new_name, readers, |copy| show(&progress, copy));
+    let restored = restoring.await;
+    progress.finish();
+    let mut topics = restored.map_err(|error| {
+        CliError::from(error).help(
+            "check with varve topic list whether the topic exists; if not, repeat the command",
+        )
+    })?;
+    topics.retain(|topic| topic.name == new_name);
+    print_paused(&topics);
     backup.topics.iter_mut().for_each(|topic| new_name.clone_into(&mut topic.name));
     wait_for_leaders(admin, &backup.topics).await?;
     print_text(&format!("restored topic {new_name} from backup {}", backup.number))
+}
+
+fn print_plan(backup: &BackupDescription, notes: &[String]) -> Result<(), CliError> {
+    let notes: String = notes.iter().map(|note| format!("\n- {}", one_line(note))).collect();
+    let description = describe(backup, Some(backup.broker_count));
+    print_text(&format!("{description}\n\nBefore you restore:{notes}"))
+}
+
+fn show(progress: &Progress, RestoreProgress { copied_bytes, total_bytes, .. }: RestoreProgress) {
+    if total_bytes > 0 {
+        progress.set_left(total_bytes.saturating_sub(copied_bytes));
+    }
+}
+
+fn print_paused(topics: &[BackupTopic]) {
+    for BackupTopic { name, .. } in topics.iter().filter(|topic| topic.is_retention_paused) {
+        print_note(&format!(
+            "retention is paused for {name}, which would lose records; varve topic alter-config {name} --delete retention.paused ends that"
+        ));
+    }
 }
 
 fn sentence(warning: &str) -> String {
     format!("{}{}.", warning[..1].to_uppercase(), &warning[1..])
 }
 
-fn consequences(backup: &BackupDescription) -> Vec<String> {
+fn consequences(backup: &BackupDescription, options: &RestoreOptions) -> Vec<String> {
     let mut notes = vec![
         match backup.cut.began_at_ms {
             0 => format!(
@@ -541,21 +571,23 @@ fn consequences(backup: &BackupDescription) -> Vec<String> {
         },
         "Transactions are not atomic across a restore: it can have only some records of a committed one.".to_owned(),
         "Clients must start again. Groups resume at their offsets in the backup, at most at the restored ends.".to_owned(),
-        "Retention applies at once, and deletes records that have become too old. Set log.cleanup.paused=true first to keep them.".to_owned(),
     ];
     let content = if backup.copy_of > 0 { backup.copy_of + 1 } else { backup.number };
-    if content < backup.newest_number {
-        notes.push("Other backups have newer data, which is deleted from the bucket later. --backup chooses one.".to_owned());
+    match &options.destination {
+        Some(url) => notes.push(format!("The bucket is only read. This cluster will use {url}.")),
+        None if content < backup.newest_number => notes.push(
+            "Other backups have newer data, which is deleted from the bucket later. --backup chooses one.".to_owned(),
+        ),
+        None => {}
     }
-    if backup.age_ms / 2 < backup.backup_interval_ms
-        || backup.number < backup.newest_number
-        || backup.copy_of > 0
-    {
+    if !backup.administrators.is_empty() {
         notes.push(format!(
-            "Cluster {} owns the bucket. If it still runs, stop it: it loses the bucket, and with it its older records.",
-            if backup.owner_id.is_empty() { &backup.cluster_id } else { &backup.owner_id }
+            "These users become administrators: {}.",
+            backup.administrators.join(", ")
         ));
     }
+    let revoked = backup.revoked_rights.iter();
+    notes.extend(revoked.map(|right| format!("This was revoked later, and comes back: {right}.")));
     notes.extend(fewer_replicas(backup));
     notes.extend(left_out(backup).iter().map(|warning| sentence(warning)));
     notes

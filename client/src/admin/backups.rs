@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::messages::manage_backups::{
-    BackupDamage, BackupDescription, BackupTopic, ListedBackup, action,
+    BackupDamage, BackupDescription, BackupTopic, ListedBackup, RestoreProgress, UnverifiedLog,
+    VERIFIED_PARTITIONS_MAX, VerifiedLog, action,
 };
 use varve_protocol::messages::{
     DescribeTieringRequest, DescribeTieringResponse, ManageBackupsRequest, ManageBackupsResponse,
@@ -19,6 +21,9 @@ use crate::net::Target;
 
 const BACK_UP: &str = "writing a backup";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A verification outlasts about three minutes of errors of the store that may pass.
+const VERIFY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+const VERIFY_FAILURES_MAX: u32 = 11;
 
 /// Names a backup. The default is the newest one in the bucket of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +34,32 @@ pub struct BackupSource {
     pub number: Option<u64>,
 }
 
+/// How a cluster is restored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RestoreOptions {
+    /// An empty bucket for the restored cluster. The bucket of the backup is then only read. `None` takes that over,
+    /// unless its cluster still runs.
+    pub destination: Option<String>,
+    /// Whether group offsets that cannot be read are older or missing afterwards, instead of an error.
+    pub ignores_damaged_offsets: bool,
+}
+
+impl RestoreOptions {
+    /// An earlier release would ignore the destination, so a copy has actions of its own.
+    fn request(&self, source: &BackupSource, in_place: i8, of_copy: i8) -> ManageBackupsRequest {
+        ManageBackupsRequest {
+            destination: self.destination.clone().unwrap_or_default(),
+            ignores_damage: self.ignores_damaged_offsets,
+            ..source.request(if self.destination.is_some() { of_copy } else { in_place })
+        }
+    }
+}
+
 impl BackupSource {
+    fn of(backup: &BackupDescription) -> Self {
+        Self { url: Some(backup.url.clone()), number: Some(backup.number) }
+    }
+
     fn request(&self, action: i8) -> ManageBackupsRequest {
         ManageBackupsRequest {
             action,
@@ -50,6 +80,20 @@ impl Admin {
         source: &BackupSource,
     ) -> Result<BackupDescription, AdminError> {
         Ok(self.manage("describing the backup", source.request(action::DESCRIBE)).await?.backup)
+    }
+
+    /// Like [`Self::describe_backup`], with the deleted topics and the hidden records that a restore of one topic can
+    /// bring back.
+    ///
+    /// # Errors
+    /// As for [`Self::describe_backup`].
+    pub async fn describe_whole_backup(
+        &self,
+        source: &BackupSource,
+    ) -> Result<BackupDescription, AdminError> {
+        let request =
+            ManageBackupsRequest { includes_hidden: true, ..source.request(action::DESCRIBE) };
+        Ok(self.manage("describing the backup", request).await?.backup)
     }
 
     /// Waits until the bucket has all records and all group offsets that were acknowledged before
@@ -187,21 +231,53 @@ impl Admin {
     /// It needs `Alter` on the cluster.
     ///
     /// # Errors
-    /// As for [`Self::plan_topic_restore`], or an object is damaged. The call can be repeated. After `REQUEST_TIMED_OUT`,
-    /// the restore continues.
+    /// As for [`Self::plan_topic_restore`], an object is damaged, or somebody would gain access to the records. The call
+    /// can be repeated, and the restore continues if it is dropped.
     pub async fn restore_topic(
         &self,
         backup: &BackupDescription,
         topic: &str,
         new_name: &str,
     ) -> Result<(), AdminError> {
-        let source = BackupSource { url: Some(backup.url.clone()), number: Some(backup.number) };
+        self.restore_topic_for(backup, topic, new_name, &[], drop).await.map(drop)
+    }
+
+    /// Like [`Self::restore_topic`], but the `accepted_readers` may gain access. The plan has them in
+    /// [`BackupDescription::new_readers`]. Returns the topics of the cluster.
+    ///
+    /// # Errors
+    /// As for [`Self::restore_topic`].
+    pub async fn restore_topic_for(
+        &self,
+        backup: &BackupDescription,
+        topic: &str,
+        new_name: &str,
+        accepted_readers: &[String],
+        on_progress: impl FnMut(RestoreProgress),
+    ) -> Result<Vec<BackupTopic>, AdminError> {
         let request = ManageBackupsRequest {
             topic: topic.to_owned(),
             new_name: new_name.to_owned(),
-            ..source.request(action::RESTORE_TOPIC)
+            accepted_readers: accepted_readers.to_vec(),
+            ..BackupSource::of(backup).request(action::RESTORE_TOPIC)
         };
-        self.manage("restoring the topic", request).await.map(drop)
+        self.follow_restore("restoring the topic", request, on_progress).await
+    }
+
+    async fn follow_restore(
+        &self,
+        what: &'static str,
+        request: ManageBackupsRequest,
+        mut on_progress: impl FnMut(RestoreProgress),
+    ) -> Result<Vec<BackupTopic>, AdminError> {
+        let request = ManageBackupsRequest { reports_progress: true, ..request };
+        loop {
+            let response = self.manage(what, request.clone()).await?;
+            if !response.progress.is_running {
+                return Ok(response.backup.topics);
+            }
+            on_progress(response.progress);
+        }
     }
 
     /// `behind` is the partition that it waits for.
@@ -233,28 +309,72 @@ impl Admin {
         backup: &BackupDescription,
         topic: &BackupTopic,
         partition: i32,
-        mut on_progress: impl FnMut(u64),
+        on_progress: impl FnMut(u64),
     ) -> Result<Vec<BackupDamage>, AdminError> {
-        let known = usize::try_from(partition).ok().and_then(|index| topic.partitions.get(index));
-        let mut log = known.copied().unwrap_or_default();
-        let mut damage = Vec::new();
-        while log.has_records() {
-            let url = Some(backup.url.clone());
-            let topic_id = topic.topic_id;
-            let request = ManageBackupsRequest {
-                action: action::VERIFY,
-                url,
-                topic_id,
-                partition,
-                log,
-                ..Default::default()
-            };
-            let response = self.manage("verifying the backup", request).await?;
-            on_progress(response.verified_bytes);
-            damage.extend(response.damage);
-            log = RemoteLog { log_start: response.next_offset, ..log };
+        Ok(self.verify_partitions(backup, &[(topic, partition)], on_progress).await?.remove(0))
+    }
+
+    /// Like [`Self::verify_backup`] for many partitions at once. Returns one result for each.
+    ///
+    /// # Errors
+    /// As for [`Self::verify_backup`].
+    pub async fn verify_partitions(
+        &self,
+        backup: &BackupDescription,
+        partitions: &[(&BackupTopic, i32)],
+        mut on_progress: impl FnMut(u64),
+    ) -> Result<Vec<Vec<BackupDamage>>, AdminError> {
+        let mut logs = Vec::new();
+        for &(topic, partition) in partitions {
+            let known =
+                usize::try_from(partition).ok().and_then(|index| topic.partitions.get(index));
+            let log = known.copied().unwrap_or_default();
+            logs.push(UnverifiedLog { topic_id: topic.topic_id, partition, log });
         }
-        Ok(damage)
+        let mut damage = vec![Vec::new(); logs.len()];
+        loop {
+            let unfinished = (0..logs.len()).filter(|index| logs[*index].log.has_records());
+            let indexes: Vec<_> = unfinished.take(VERIFIED_PARTITIONS_MAX).collect();
+            let wanted: Vec<_> = indexes.iter().map(|index| logs[*index]).collect();
+            let Some((first, further)) = wanted.split_first() else { return Ok(damage) };
+            let results = self.verify_some(backup, *first, further).await?;
+            for (index, verified) in indexes.into_iter().zip(results) {
+                on_progress(verified.verified_bytes);
+                damage[index].extend(verified.damage);
+                logs[index].log.log_start = verified.next_offset;
+            }
+        }
+    }
+
+    /// An earlier release returns a result only for the first partition.
+    async fn verify_some(
+        &self,
+        backup: &BackupDescription,
+        UnverifiedLog { topic_id, partition, log }: UnverifiedLog,
+        further: &[UnverifiedLog],
+    ) -> Result<Vec<VerifiedLog>, AdminError> {
+        let request = ManageBackupsRequest {
+            topic_id,
+            partition,
+            log,
+            further: further.to_vec(),
+            ..BackupSource::of(backup).request(action::VERIFY)
+        };
+        let mut backoff = VERIFY_BACKOFF;
+        let response = loop {
+            match self.manage("verifying the backup", request.clone()).await {
+                Err(error)
+                    if error.code() == Some(ErrorCode::RequestTimedOut)
+                        && backoff.failures() < VERIFY_FAILURES_MAX =>
+                {
+                    tokio::time::sleep(backoff.next(Jitter::NONE)).await;
+                }
+                response => break response?,
+            }
+        };
+        let ManageBackupsResponse { next_offset, verified_bytes, damage, further, .. } = response;
+        let first = VerifiedLog { next_offset, verified_bytes, damage };
+        Ok(std::iter::once(first).chain(further).collect())
     }
 
     /// Describes the backup that [`Self::restore`] would restore. Changes nothing.
@@ -265,7 +385,20 @@ impl Admin {
         &self,
         source: &BackupSource,
     ) -> Result<BackupDescription, AdminError> {
-        Ok(self.manage("planning the restore", source.request(action::CHECK_RESTORE)).await?.backup)
+        self.plan_restore_with(source, &RestoreOptions::default()).await
+    }
+
+    /// The same for [`Self::restore_with`].
+    ///
+    /// # Errors
+    /// As for [`Self::plan_restore`], or the destination is not empty.
+    pub async fn plan_restore_with(
+        &self,
+        source: &BackupSource,
+        options: &RestoreOptions,
+    ) -> Result<BackupDescription, AdminError> {
+        let request = options.request(source, action::CHECK_RESTORE, action::CHECK_COPY);
+        Ok(self.manage("planning the restore", request).await?.backup)
     }
 
     /// Takes over the bucket, and gives this empty cluster the topics, settings, users, ACLs and group offsets of a
@@ -273,18 +406,30 @@ impl Admin {
     /// With `ignores_damaged_offsets`, group offsets that cannot be read are older or missing afterwards.
     ///
     /// # Errors
-    /// As for [`Self::plan_restore`]. The call can be repeated. After `REQUEST_TIMED_OUT`, the restore continues.
+    /// As for [`Self::plan_restore`], or the cluster of the bucket still runs. The call can be repeated, and the restore
+    /// continues if it is dropped.
     pub async fn restore(
         &self,
         backup: &BackupDescription,
         ignores_damaged_offsets: bool,
     ) -> Result<(), AdminError> {
-        let source = BackupSource { url: Some(backup.url.clone()), number: Some(backup.number) };
-        let request = ManageBackupsRequest {
-            ignores_damage: ignores_damaged_offsets,
-            ..source.request(action::RESTORE)
-        };
-        self.manage("restoring the backup", request).await.map(drop)
+        let options = RestoreOptions { destination: None, ignores_damaged_offsets };
+        self.restore_with(backup, &options, drop).await.map(drop)
+    }
+
+    /// Like [`Self::restore`], but can copy the backup to another bucket. Returns the topics of the cluster.
+    ///
+    /// # Errors
+    /// As for [`Self::restore`], or an object is damaged.
+    pub async fn restore_with(
+        &self,
+        backup: &BackupDescription,
+        options: &RestoreOptions,
+        on_progress: impl FnMut(RestoreProgress),
+    ) -> Result<Vec<BackupTopic>, AdminError> {
+        let source = BackupSource::of(backup);
+        let request = options.request(&source, action::RESTORE, action::RESTORE_COPY);
+        self.follow_restore("restoring the backup", request, on_progress).await
     }
 
     /// A broker's use of the bucket, and what the bucket has of a `topic`. With `tests_bucket`, the broker first

@@ -35,7 +35,7 @@ mod unused;
 mod users;
 mod voters;
 
-pub use backups::BackupSource;
+pub use backups::{BackupSource, RestoreOptions};
 pub use cluster::{BrokerDescription, ClusterDescription, LogDirDescription, LogDirPartition};
 pub use configs::{
     ConfigChange, ConfigEntry, ConfigOperation, ConfigResource, ConfigSource, ConfigSynonym,

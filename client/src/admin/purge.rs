@@ -2,7 +2,7 @@
 
 use varve_protocol::history::OperationId;
 use varve_protocol::messages::PurgeRequest;
-use varve_protocol::messages::purge::{PrefixEnd, PurgeScope};
+use varve_protocol::messages::purge::{PrefixEnd, PurgeRemains, PurgeScope};
 use varve_protocol::vocabulary::{Offset, PartitionIndex};
 
 use super::Admin;
@@ -41,11 +41,13 @@ pub struct PurgeState {
     pub brokers: Vec<i32>,
     /// Whether the bucket may still have them.
     pub waits_for_bucket: bool,
+    /// What the purge leaves. It is known once the purge is complete.
+    pub remains: PurgeRemains,
     applied_index: u64,
 }
 
 impl PurgeState {
-    /// Whether no file of a broker and no object in the bucket has the records.
+    /// Whether no file of a broker and no object in the bucket has the records, apart from the [remains](Self::remains).
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.brokers.is_empty() && !self.waits_for_bucket
@@ -98,6 +100,7 @@ impl Admin {
                 dropped: response.dropped.iter().map(|id| id.0).collect(),
                 brokers: response.pending.brokers.iter().map(|id| id.0).collect(),
                 waits_for_bucket: response.pending.waits_for_bucket,
+                remains: response.remains,
                 applied_index: response.applied_index,
             }))
         })

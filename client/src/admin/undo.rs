@@ -14,11 +14,13 @@ use crate::net::Target;
 pub struct Undo(UndoOperationRequest);
 
 /// The result of [`Admin::undo`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UndoOutcome {
     /// Whether an earlier request, or an earlier attempt of this one, has undone the operation.
     pub was_undone: bool,
+    /// Who may read the returning records, but could not before their removal. See [`Undo::accept_readers`].
+    pub new_readers: Vec<String>,
 }
 
 impl Undo {
@@ -37,7 +39,12 @@ impl Undo {
         Self(UndoOperationRequest { replaces_topic, ..self.0 })
     }
 
-    /// Only checks that the undo would succeed.
+    /// Lets these principals gain access to the records. The undo fails if anybody else would.
+    pub fn accept_readers(self, accepted_readers: Vec<String>) -> Self {
+        Self(UndoOperationRequest { accepted_readers, ..self.0 })
+    }
+
+    /// Only checks that the undo would succeed, and returns who would gain access.
     pub fn validate_only(self, validate_only: bool) -> Self {
         Self(UndoOperationRequest { validate_only, ..self.0 })
     }
@@ -60,9 +67,10 @@ impl Admin {
                 let code = response.error_code;
                 match check(WHAT, code, response.error_message.as_deref(), ErrorContext::default())
                 {
-                    Ok(()) => {
-                        Ok(ResponseOutcome::Done(UndoOutcome { was_undone: response.was_undone }))
-                    }
+                    Ok(()) => Ok(ResponseOutcome::Done(UndoOutcome {
+                        was_undone: response.was_undone,
+                        new_readers: response.new_readers,
+                    })),
                     Err(error) => again_or(error, code),
                 }
             },

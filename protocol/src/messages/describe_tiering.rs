@@ -30,6 +30,16 @@ message! {
     } tagged {
         // The replicas of the topic on this broker.
         0 => replicas: Vec<LocalReplica> = Vec::<LocalReplica>::new(), 0..;
+        // The partitions of the topic whose replica on this broker has corrupt or missing records.
+        1 => unreadable: Vec<UnreadableLog> = Vec::<UnreadableLog>::new(), 0..;
+    }
+
+    /// Part of [`DescribeTieringResponse`].
+    #[derive(Copy, Eq)]
+    pub struct UnreadableLog, versions 0..=0, flexible 0 {
+        partition: i32 = 0, 0..;
+        /// The first offset that clients cannot read.
+        offset: Offset = Offset(0), 0..;
     }
 
     /// Part of [`DescribeTieringResponse`].

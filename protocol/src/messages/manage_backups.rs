@@ -4,6 +4,9 @@ use super::commit_remote_logs::RemoteLog;
 use crate::codec::message;
 use crate::vocabulary::{Offset, TopicId};
 
+/// The partitions that one request verifies.
+pub const VERIFIED_PARTITIONS_MAX: usize = 256;
+
 /// The values of [`ManageBackupsRequest::action`]. All can be repeated.
 pub mod action {
     /// Describes a backup.
@@ -34,6 +37,10 @@ pub mod action {
     pub const CHECK_TOPIC: i8 = 12;
     /// Creates the topic `new_name` from `topic` in a backup. It continues after REQUEST_TIMED_OUT, like [`RESTORE`].
     pub const RESTORE_TOPIC: i8 = 13;
+    /// Like [`CHECK_RESTORE`], for [`RESTORE_COPY`].
+    pub const CHECK_COPY: i8 = 14;
+    /// Like [`RESTORE`], but copies the backup to `destination`, and only reads the bucket `url`.
+    pub const RESTORE_COPY: i8 = 15;
 }
 
 message! {
@@ -55,6 +62,39 @@ message! {
         // For the restore of one topic: its name in the backup, and that in the cluster.
         0 => topic: String = String::new(), 0..;
         1 => new_name: String = String::new(), 0..;
+        // The readers of `new_name` who may gain access to its records.
+        2 => accepted_readers: Vec<String> = Vec::<String>::new(), 0..;
+        // The bucket of the restored cluster.
+        3 => destination: String = String::new(), 0..;
+        // Whether a restore that takes long gets a response with its progress, instead of an error.
+        4 => reports_progress: bool = false, 0..;
+        // For a description: whether it has deleted topics and hidden records too.
+        5 => includes_hidden: bool = false, 0..;
+        // The partitions that a verification checks beside the first one.
+        6 => further: Vec<UnverifiedLog> = Vec::<UnverifiedLog>::new(), 0..;
+    }
+
+    /// The check begins at the start of the pointer.
+    #[derive(Copy)]
+    pub struct UnverifiedLog, versions 0..=0, flexible 0 {
+        topic_id: TopicId = TopicId::ZERO, 0..;
+        partition: i32 = 0, 0..;
+        log: RemoteLog = RemoteLog::default(), 0..;
+    }
+
+    /// The result for an [`UnverifiedLog`].
+    pub struct VerifiedLog, versions 0..=0, flexible 0 {
+        next_offset: Offset = Offset(0), 0..;
+        verified_bytes: u64 = 0, 0..;
+        damage: Vec<BackupDamage> = Vec::new(), 0..;
+    }
+
+    /// The records that a restore copies.
+    #[derive(Copy, Eq)]
+    pub struct RestoreProgress, versions 0..=0, flexible 0 {
+        is_running: bool = false, 0..;
+        copied_bytes: u64 = 0, 0..;
+        total_bytes: u64 = 0, 0..;
     }
 
     /// The response to [`ManageBackupsRequest`].
@@ -72,6 +112,9 @@ message! {
     } tagged {
         // The result of `LIST`, oldest first.
         0 => listed: Vec<ListedBackup> = Vec::<ListedBackup>::new(), 0..;
+        // One for each further partition of a verification.
+        1 => further: Vec<VerifiedLog> = Vec::<VerifiedLog>::new(), 0..;
+        2 => progress: RestoreProgress = RestoreProgress::default(), 0..;
     }
 
     /// Part of [`ManageBackupsResponse`]. A corrupt backup has only its number and its flags.
@@ -138,6 +181,11 @@ message! {
         topics: Vec<BackupTopic> = Vec::new(), 0..;
     } tagged {
         0 => cut: CutStatus = CutStatus::default(), 0..;
+        // In the plan for a cluster: its administrators, and the rights that the newest backup no longer has.
+        1 => administrators: Vec<String> = Vec::<String>::new(), 0..;
+        2 => revoked_rights: Vec<String> = Vec::<String>::new(), 0..;
+        // In the plan for a topic: who may read the new topic, but could not read the records in the backup.
+        3 => new_readers: Vec<String> = Vec::<String>::new(), 0..;
     }
 
     /// Part of [`BackupDescription`].
@@ -154,6 +202,8 @@ message! {
     } tagged {
         // Whether the bucket gets its records although it is not tiered.
         0 => is_backed_up: bool = false, 0..;
+        // `retention.paused`
+        1 => is_retention_paused: bool = false, 0..;
     }
 
     /// Offsets whose object is missing or corrupt.

@@ -45,5 +45,21 @@ message! {
         pending: PendingErasure = PendingErasure::default(), 0..;
         /// An entry of the metadata log that comes after the purge.
         applied_index: u64 = 0, 0..;
+    } tagged {
+        // Set once nothing is pending.
+        0 => remains: PurgeRemains = PurgeRemains::default(), 0..;
+    }
+
+    /// What a purge leaves, because it must not or cannot erase it.
+    #[derive(Eq)]
+    pub struct PurgeRemains, versions 0..=0, flexible 0 {
+        /// Whether the store keeps deleted objects, as old versions or by soft deletion.
+        has_versions: bool = false, 0..;
+        /// The topics that a restore or `varve mirror resync` has made from a purged one.
+        copies: Vec<String> = Vec::new(), 0..;
+        /// The number of such topics that the user may not describe.
+        hidden_copy_count: u64 = 0, 0..;
+        /// The number of earlier topics with the name on which the user had no rights.
+        spared_count: u64 = 0, 0..;
     }
 }

@@ -12,6 +12,9 @@ message! {
         /// Deletes the topic that has the name now. That can be undone too.
         replaces_topic: bool = false, 0..;
         validate_only: bool = false, 0..;
+    } tagged {
+        // The `new_readers` of an earlier response. The undo fails if anybody else would gain access.
+        0 => accepted_readers: Vec<String> = Vec::<String>::new(), 0..;
     }
 
     /// The response to [`UndoOperationRequest`].
@@ -21,5 +24,8 @@ message! {
         error_message: Option<String> = None, 0..;
         /// Whether an earlier request has undone the operation.
         was_undone: bool = false, 0..;
+    } tagged {
+        // Who may read the returning records, but could not before their removal.
+        0 => new_readers: Vec<String> = Vec::<String>::new(), 0..;
     }
 }

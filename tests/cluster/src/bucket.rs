@@ -16,6 +16,8 @@ use crate::random::Random;
 
 /// A write that has timed out can take effect this much later.
 const LATE_MS_MAX: u64 = 10_000;
+/// The object that the owner of a bucket renews.
+const MARK: &str = "owner";
 
 /// The bucket of a [`TestCluster`](crate::TestCluster). It stands for every `remote.storage.url`. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -26,6 +28,8 @@ pub struct SimBucket {
     broker: Option<BrokerId>,
     /// Whether a second cluster sends them.
     is_shared: bool,
+    /// Whether the sender may only read.
+    is_read_only: bool,
 }
 
 /// How a [`SimBucket`] behaves.
@@ -74,6 +78,14 @@ struct State {
     has_other_writers: bool,
     /// Whether they have deleted or damaged an object.
     may_lack_objects: bool,
+    /// The store asks for fewer requests until then.
+    throttled_until: Option<Instant>,
+    /// `None` unless the store keeps the objects that are deleted or replaced.
+    old_versions: Option<Vec<Bytes>>,
+    /// When the first cluster has written its mark.
+    renewals: Vec<Instant>,
+    /// Whether its further renewals are lost, as if its controller were paused.
+    loses_renewals: bool,
 }
 
 /// A path, and its next content unless it is deleted.
@@ -100,8 +112,17 @@ impl SimBucket {
             request_counts,
             has_other_writers: false,
             may_lack_objects: false,
+            throttled_until: None,
+            old_versions: None,
+            renewals: Vec::new(),
+            loses_renewals: false,
         };
-        Self { state: Arc::new(Mutex::new(state)), broker: None, is_shared: false }
+        Self {
+            state: Arc::new(Mutex::new(state)),
+            broker: None,
+            is_shared: false,
+            is_read_only: false,
+        }
     }
 
     pub(crate) fn for_broker(&self, broker: BrokerId) -> Self {
@@ -126,6 +147,47 @@ impl SimBucket {
     #[must_use]
     pub fn may_lack_objects(&self) -> bool {
         self.state.lock().may_lack_objects
+    }
+
+    /// The same bucket, with keys that allow no writes and no deletions.
+    #[must_use]
+    pub fn read_only(&self) -> Self {
+        Self { is_read_only: true, ..self.clone() }
+    }
+
+    /// The store responds to all requests with `503 Slow Down` for this long.
+    pub fn throttle(&self, time: Duration) {
+        self.state.lock().throttled_until = Some(clock::now() + time);
+    }
+
+    /// From now on, the store keeps the objects that are deleted or replaced.
+    pub fn keep_versions(&self) {
+        self.state.lock().old_versions.get_or_insert_default();
+    }
+
+    #[must_use]
+    pub fn old_versions(&self) -> Vec<Bytes> {
+        self.state.lock().old_versions.clone().unwrap_or_default()
+    }
+
+    /// The first cluster looks abandoned from now on, although it continues.
+    #[doc(hidden)]
+    pub fn lose_renewals(&self) {
+        self.state.lock().loses_renewals = true;
+    }
+
+    #[doc(hidden)]
+    pub fn watch_renewals(&self) {
+        self.state.lock().renewals = vec![clock::now()];
+    }
+
+    /// The longest time since [`Self::watch_renewals`] in which the first cluster has not written its mark.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn longest_silence(&self) -> Duration {
+        let mut times = self.state.lock().renewals.clone();
+        times.push(clock::now());
+        times.array_windows().map(|[one, next]| *next - *one).max().unwrap_or_default()
     }
 
     pub fn set_faults(&self, faults: BucketFaults) {
@@ -189,12 +251,15 @@ impl SimBucket {
         let refusal = self.state.lock().refuse(operation);
         match refusal {
             Some(Refusal { hangs: true, .. }) => std::future::pending().await,
-            Some(_) => return Err(BucketError::Failed("403 Access Denied".to_owned())),
+            Some(_) => return Err(BucketError::Denied("403 Access Denied".to_owned())),
             None => {}
+        }
+        if self.state.lock().throttled_until.is_some_and(|until| clock::now() < until) {
+            return Err(BucketError::Throttled("503 Slow Down".to_owned()));
         }
         match fault {
             None => Ok(None),
-            Some(0) => Err(BucketError::Failed("503 Slow Down".to_owned())),
+            Some(0) => Err(BucketError::Throttled("503 Slow Down".to_owned())),
             Some(1) => std::future::pending().await,
             Some(2) => Ok(Some(Mishap::LostResponse)),
             Some(_) => Ok(Some(Mishap::Late)),
@@ -207,7 +272,16 @@ impl SimBucket {
     }
 
     async fn write(&self, operation: BucketOperation, write: Write) -> Result<(), BucketError> {
+        if self.is_read_only {
+            return Err(BucketError::Denied("403 Access Denied".to_owned()));
+        }
         let (mishap, mut state) = (self.send(operation).await?, self.state.lock());
+        if write.0 == MARK && !self.is_shared {
+            if state.loses_renewals {
+                return Ok(());
+            }
+            state.renewals.extend((mishap != Some(Mishap::Late)).then(clock::now));
+        }
         match mishap {
             None => return state.apply(write),
             Some(Mishap::LostResponse) => drop(state.apply(write)),
@@ -229,7 +303,7 @@ impl State {
     }
 
     fn apply(&mut self, (path, content): Write) -> Result<(), BucketError> {
-        match content {
+        let old = match content {
             Some((_, PutMode::Create))
                 if self.objects.contains_key(&path) && !self.faults.ignores_conditions =>
             {
@@ -238,6 +312,7 @@ impl State {
             Some((bytes, _)) => self.objects.insert(path, bytes),
             None => self.objects.remove(&path),
         };
+        self.old_versions.iter_mut().for_each(|versions| versions.extend(old.clone()));
         Ok(())
     }
 
@@ -306,5 +381,9 @@ impl Bucket for SimBucket {
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
         self.state.lock().may_lack_objects |= self.is_shared;
         Box::pin(self.write(BucketOperation::Delete, (path.to_owned(), None)))
+    }
+
+    fn keeps_deleted(&self) -> bool {
+        self.state.lock().old_versions.is_some()
     }
 }

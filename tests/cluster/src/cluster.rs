@@ -16,6 +16,7 @@ use varve_mirror::SourceSettings;
 use varve_protocol::vocabulary::BrokerId;
 use varve_server::lifecycle::Setup;
 use varve_storage::{ShardOptions, SimDisk};
+use varve_tier::Bucket;
 
 use crate::acknowledgements::Acknowledgements;
 use crate::bucket::SimBucket;
@@ -53,6 +54,7 @@ struct Inner {
     /// The failure domain of each broker.
     racks: Vec<String>,
     configure: Configure,
+    other_buckets: BTreeMap<String, Arc<dyn Bucket>>,
     sources: BTreeMap<String, SourceSettings>,
     /// Taps lock this under the lock of the simulation, so its holder must not take that one.
     acknowledgements: Arc<Mutex<Acknowledgements>>,
@@ -99,6 +101,7 @@ impl TestCluster {
             checks_invariants: true,
             configure: |_, _| (),
             bucket: None,
+            other_buckets: BTreeMap::new(),
             sources: BTreeMap::new(),
         }
         .brokers(3)
@@ -311,7 +314,9 @@ impl Inner {
         };
 
         let sources = Some(self.sources.clone());
-        let mut setup = Setup { storage, reserve_bytes: 0, sources, ..Setup::default() };
+        let other_buckets = self.other_buckets.clone();
+        let mut setup =
+            Setup { storage, reserve_bytes: 0, other_buckets, sources, ..Setup::default() };
         (self.configure)(&mut config, &mut setup);
         let machine = &mut self.state.lock().machines[index];
         machine.config = config;
@@ -408,6 +413,7 @@ pub struct TestClusterBuilder {
     checks_invariants: bool,
     configure: Configure,
     bucket: Option<SimBucket>,
+    other_buckets: BTreeMap<String, Arc<dyn Bucket>>,
     sources: BTreeMap<String, SourceSettings>,
 }
 
@@ -456,6 +462,12 @@ impl TestClusterBuilder {
         self
     }
 
+    /// Lets one URL lead to another bucket than the cluster's own.
+    pub fn other_bucket(mut self, url: &str, bucket: SimBucket) -> Self {
+        self.other_buckets.insert(url.to_owned(), Arc::new(bucket));
+        self
+    }
+
     /// Uses the bucket of another cluster. By default, the cluster has an empty one.
     pub fn bucket(mut self, bucket: SimBucket) -> Self {
         self.bucket = Some(bucket);
@@ -480,7 +492,16 @@ impl TestClusterBuilder {
     /// # Panics
     /// Outside of a tokio runtime, and if the brokers do not come up.
     pub async fn start(self) -> TestCluster {
-        let Self { seed, racks, timing, checks_invariants, configure, bucket, sources } = self;
+        let Self {
+            seed,
+            racks,
+            timing,
+            checks_invariants,
+            configure,
+            bucket,
+            other_buckets,
+            sources,
+        } = self;
         let mut random = Random::new(seed);
         let simulation = Simulation::new(racks.len(), timing, random.draw());
         let disks: Vec<_> = racks.iter().map(|_| SimDisk::new(random.draw())).collect();
@@ -499,7 +520,15 @@ impl TestClusterBuilder {
             expected_exits: Vec::new(),
         });
         let acknowledgements = handle.watch_acknowledgements();
-        let inner = Arc::new(Inner { handle, racks, configure, sources, acknowledgements, state });
+        let inner = Arc::new(Inner {
+            handle,
+            racks,
+            configure,
+            other_buckets,
+            sources,
+            acknowledgements,
+            state,
+        });
         spawn(tokio::task::unconstrained(Inner::drive(Arc::downgrade(&inner))));
         let cluster = TestCluster { inner };
         cluster.machines().for_each(|index| cluster.inner.start(index));

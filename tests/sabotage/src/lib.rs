@@ -154,6 +154,8 @@ pub enum Sabotage {
     BackUpLaterTrims,
     /// A restored cluster collects garbage by the backups of the former cluster.
     CollectByFormerCluster,
+    /// A restore takes a bucket over without watching the mark of its owner.
+    TakeOverAtOnce,
     /// A new replica of a tiered partition gets no state of the producers.
     StartWithoutProducers,
     /// Manifests have no state of the producers.

@@ -228,6 +228,7 @@ impl Bug {
             200,
         ),
         in_tiering("collect garbage by the former cluster", Sabotage::CollectByFormerCluster, 200),
+        in_tiering("take over a bucket at once", Sabotage::TakeOverAtOnce, 100),
         in_tiering("start replicas without producers", Sabotage::StartWithoutProducers, 100),
         in_tiering("upload no producers", Sabotage::UploadWithoutProducers, 100),
         in_tiering("trust downloaded blocks", Sabotage::TrustBlocks, 50),

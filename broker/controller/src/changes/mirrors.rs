@@ -22,8 +22,8 @@ use varve_protocol::mirror::{
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
-pub use self::promotion::check_mirror_reversal;
 pub(super) use self::promotion::plan_forgetting;
+pub use self::promotion::{check_mirror_reversal, diverged_prefix};
 use super::configs::keep_former_defaults;
 use super::security::{CreateAcls, SecurityError, delete_acls};
 use crate::change::{Change, ChangeError};

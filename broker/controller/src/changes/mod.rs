@@ -24,13 +24,17 @@ pub use history::AlterHistory;
 pub(crate) use mirrors::revoke_copied_rights;
 pub use mirrors::{
     AlterMirrors, MirrorError, check_mirror_reversal, check_mirror_start, copies_acls,
+    diverged_prefix,
 };
 pub use partitions::{AlterPartitions, ElectLeaders, HandOver, Reassign, ReportLogs, Withdraw};
 pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
 pub use purge::{
     CompleteErasures, ConfirmBucketErasures, Purge, PurgeError, Purged, pending_purge,
 };
-pub use restore::{Restore, RestoreError, RestoreTopic, check_restore, select_topic};
+pub use restore::{
+    Restore, RestoreError, RestoreTopic, check_restore, former_rights, is_being_erased,
+    select_topic,
+};
 pub use security::{
     AlterCredentials, AlterQuotas, AlterRole, CreateAcls, CredentialChange, DeleteAcls,
     NAME_BYTES_MAX, QuotaChanges, SecurityError, is_user_name,

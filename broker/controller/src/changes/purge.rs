@@ -32,6 +32,8 @@ pub struct Purge {
     /// Whether backups may have a topic with the name in [`PurgeScope::Topic`] that the cluster no longer stores.
     /// The history knows nothing of the time before a restore, or of a bucket that was not in use.
     pub has_former_topics: bool,
+    /// The deletions that [`PurgeScope::Topic`] leaves out, because the user had no rights on their topics.
+    pub spared: BTreeSet<OperationId>,
     /// Only return the state.
     pub validate_only: bool,
 }
@@ -124,7 +126,7 @@ impl Purge {
                 if self.has_former_topics {
                     erase_by_name(planning, name);
                 }
-                purge_name(planning, &image, name, &mut erased)?;
+                purge_name(planning, &image, name, &self.spared, &mut erased)?;
             }
             PurgeScope::Prefix { topic, ends } => {
                 let topic = live_topic(&image, topic)?.ok_or(PurgeError::UnknownTopic)?;
@@ -239,6 +241,7 @@ fn purge_name(
     planning: &mut Planning<'_>,
     image: &MetadataImage,
     name: &str,
+    spared: &BTreeSet<OperationId>,
     erased: &mut Erased,
 ) -> Result<(), PurgeError> {
     let live = live_topic(image, name)?;
@@ -249,7 +252,7 @@ fn purge_name(
     if live.is_none() && deletions.is_empty() && !is_pending {
         return Err(PurgeError::UnknownTopic);
     }
-    for deletion in deletions {
+    for deletion in deletions.into_iter().filter(|deletion| !spared.contains(&deletion.id)) {
         purge_operation(planning, image, deletion, erased);
     }
     let Some(topic) = live else { return Ok(()) };

@@ -7,7 +7,9 @@ use varve_metadata::record::{
     ProducerIdBlockRecord, ReleaseRecord, RemoteLogRecord, RemoveTopicRecord, TopicRecord,
 };
 use varve_metadata::topic_config::{CLEANUP_PAUSED, REMOTE_URL, StaticConfig};
-use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE, TopicImage};
+use varve_metadata::{
+    CONSUMER_OFFSETS, MetadataImage, SecurityImage, TRANSACTION_STATE, TopicImage,
+};
 use varve_protocol::codec::Text;
 use varve_protocol::history::OperationId;
 use varve_protocol::messages::commit_remote_logs::{RemoteKind, RemoteLog};
@@ -70,7 +72,8 @@ pub enum RestoreError {
     #[error(transparent)]
     Topic(#[from] TopicError),
     #[error(
-        "{reader} may read {target}, but not {topic}; choose another name, or change the ACLs first"
+        "{reader} may read {target}, but could not read {topic}; choose another name, change the ACLs, or confirm \
+         that with varve cluster restore"
     )]
     NewReader { reader: String, target: String, topic: String },
     #[error(
@@ -270,6 +273,25 @@ pub fn select_topic(
     Some(TopicImage { configs, ..TopicImage::clone(before.stored_topic(topic_id)?) })
 }
 
+/// The rights on the result of [`select_topic`] while clients could read its records.
+#[must_use]
+pub fn former_rights(backup: &MetadataImage, topic: &TopicImage, selector: &str) -> SecurityImage {
+    let selected = selector.split_once('@').and_then(|(_, id)| id.parse().ok()).map(OperationId);
+    match selected.or(topic.deleted_by) {
+        Some(removal) => backup.rights_at(removal, &topic.name),
+        None => backup.security().clone(),
+    }
+}
+
+/// Whether a purge is erasing the objects of a topic in a backup.
+#[must_use]
+pub fn is_being_erased(image: &MetadataImage, source: &TopicImage) -> bool {
+    let mut erasures = image.history().erasures().filter(|erasure| !erasure.is_bucket_erased);
+    erasures.any(|erasure| {
+        erasure.topic_id == source.id || (erasure.is_by_name && *erasure.name == *source.name)
+    })
+}
+
 /// Creates a topic with the settings of one in a backup. Its objects must be in the bucket, under the new ID.
 #[derive(Debug, Clone)]
 pub struct RestoreTopic {
@@ -277,6 +299,10 @@ pub struct RestoreTopic {
     pub backup: u64,
     /// The topic in the backup.
     pub source: TopicImage,
+    /// See [`former_rights`].
+    pub former_rights: SecurityImage,
+    /// Who may gain access to the records.
+    pub accepted_readers: Vec<String>,
     pub name: String,
     pub id: TopicId,
     /// The pointer of each partition. `None` only checks the request.
@@ -330,13 +356,12 @@ impl RestoreTopic {
         if source.is_mirror() {
             return Err(RestoreError::Mirror);
         }
-        let mut erasures = image.history().erasures().filter(|erasure| !erasure.is_bucket_erased);
-        if erasures.any(|erasure| {
-            erasure.topic_id == source.id || (erasure.is_by_name && *erasure.name == *source.name)
-        }) {
+        if is_being_erased(image, source) {
             return Err(RestoreError::BeingErased);
         }
-        if let Some(reader) = image.security().unauthorized_reader(name, &source.name) {
+        let mut readers = image.security().new_readers(name, &self.former_rights, &source.name);
+        self.accepted_readers.iter().for_each(|accepted| _ = readers.remove(accepted));
+        if let Some(reader) = readers.pop_first() {
             let topic = source.name.to_string();
             return Err(RestoreError::NewReader { reader, target: name.clone(), topic });
         }

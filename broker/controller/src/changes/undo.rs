@@ -29,10 +29,11 @@ use crate::plan::{
 use crate::planning::Planning;
 
 /// The settings that decide what retention removes, under their names for topics and for brokers.
-pub(super) const RETENTION_SETTINGS: [&str; 8] = [
+pub(super) const RETENTION_SETTINGS: [&str; 9] = [
     "cleanup.policy",
     "retention.bytes",
     "retention.ms",
+    "retention.paused",
     "log.cleanup.policy",
     "log.retention.bytes",
     "log.retention.hours",

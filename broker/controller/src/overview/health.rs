@@ -90,6 +90,7 @@ impl Problem {
             | Condition::RiskySetup { .. }
             | Condition::OnlyReplica { .. }
             | Condition::NotBackedUp { .. }
+            | Condition::RetentionPaused { .. }
             | Condition::BackupHeldBack { .. }
             | Condition::LostRecordsInBackup { .. }
             | Condition::MirrorSplit { .. }

@@ -3,7 +3,7 @@
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::{
     BACKUP_ENABLE, DELETION_PROTECTION, READ_ONLY, REMOTE_COPY_DISABLE, REMOTE_ENABLE,
-    StaticConfig, TopicValues, UNDO_RETENTION,
+    RETENTION_PAUSED, StaticConfig, TopicValues, UNDO_RETENTION,
 };
 use varve_metadata::{MetadataImage, TopicImage};
 
@@ -17,7 +17,7 @@ const LIMITS: [(&str, [&str; 2]); 2] = [
 ];
 
 /// A request that replaces all settings leaves these unless it names them, because Kafka's tools do not know them.
-pub(super) const SAFEGUARDS: [&str; 2] = [DELETION_PROTECTION, READ_ONLY];
+pub(super) const SAFEGUARDS: [&str; 3] = [DELETION_PROTECTION, READ_ONLY, RETENTION_PAUSED];
 
 /// Rejects `records`, which change the settings of `resource`, if a protected topic would keep fewer
 /// records on any broker. The protection before the change counts, so lifting it is a step of its own.

@@ -1,7 +1,7 @@
 //! Which limits of a topic become stricter with a change of settings.
 
 use varve_client::{ConfigChange, ConfigEntry, ConfigOperation, ConfigResource, ConfigSource};
-use varve_metadata::topic_config::{BACKUP_ENABLE, REMOTE_ENABLE, topic_config};
+use varve_metadata::topic_config::{BACKUP_ENABLE, REMOTE_ENABLE, RETENTION_PAUSED, topic_config};
 
 const POLICY: &str = "cleanup.policy";
 const AGE: &str = "retention.ms";
@@ -31,7 +31,7 @@ pub(super) struct Retention {
 /// Whether a change of this setting of a topic or of the cluster can remove records.
 #[must_use]
 pub fn is_retention_setting(name: &str) -> bool {
-    [POLICY, AGE, BYTES, REMOTE_ENABLE, BACKUP_ENABLE]
+    [POLICY, AGE, BYTES, RETENTION_PAUSED, REMOTE_ENABLE, BACKUP_ENABLE]
         .contains(&name.strip_prefix("log.").unwrap_or(name))
 }
 
@@ -64,10 +64,11 @@ impl Retention {
     fn parse(value: impl Fn(&str) -> Option<String>) -> Self {
         let policy = value(POLICY).unwrap_or_default();
         let has_policy = |name| items(&policy).any(|item| item == name);
-        // A negative value is no limit.
-        let limit = |name| value(name)?.trim().parse().ok().filter(|_| has_policy("delete"));
         let is =
             |name, wanted| value(name).is_some_and(|text| text.trim().eq_ignore_ascii_case(wanted));
+        let deletes = has_policy("delete") && !is(RETENTION_PAUSED, "true");
+        // A negative value is no limit.
+        let limit = |name| value(name)?.trim().parse().ok().filter(|_| deletes);
         let is_tiered = is(REMOTE_ENABLE, "true");
         Self {
             age_ms_max: limit(AGE),

@@ -6,14 +6,10 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use varve_controller::SetLostOffsets;
-use varve_protocol::messages::ManageBackupsResponse;
-use varve_protocol::messages::manage_backups::BackupDamage;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
-use varve_runtime::clock;
 use varve_tier::schedule::{Audited, Schedule};
 use varve_tier::{RemoteError, RemotePartition};
 
-use super::error::BackupError;
 use super::scope::{OpenBucket, SharedSchedule, Tiering};
 use crate::failures::Failure;
 use crate::remote::Tier;
@@ -21,8 +17,6 @@ use crate::runner::{Controller, Job, Progress};
 
 /// The partitions that are listed at once.
 const LISTINGS_MAX: usize = 8;
-/// A request to verify begins no further segment after this time.
-const VERIFY_MS_MAX: i64 = 2_000;
 /// The missing objects of a partition that the log names.
 const LOGGED_MAX: usize = 20;
 
@@ -136,43 +130,4 @@ async fn narrow_damage(
         return Ok(Some((error, rest)));
     }
     Ok(None)
-}
-
-/// Downloads and checks the first segments of a pointer. If they are also those of the cluster, its replicas keep
-/// their copies of damaged records from now on.
-pub async fn verify(
-    tiering: &Tiering,
-    tier: &Tier,
-    at: RemotePartition,
-) -> Result<ManageBackupsResponse, BackupError> {
-    let mut response =
-        ManageBackupsResponse { next_offset: at.log.log_start, ..Default::default() };
-    let began = clock::monotonic();
-    while response.next_offset < at.log.end && clock::monotonic() - began < VERIFY_MS_MAX {
-        let start = response.next_offset;
-        let verified = tier.store.verify_segment(&at, response.next_offset).await?;
-        response.next_offset = verified.end;
-        response.verified_bytes += verified.size_bytes;
-        response.damage.extend(verified.damage.map(|damage| BackupDamage {
-            start,
-            end: verified.end,
-            reason: damage.to_string(),
-            intact_count: verified.end.0 - verified.damage_end.0,
-        }));
-    }
-    let is_own = tiering.metadata.committed().bucket().usable_url() == Some(&tier.url);
-    if is_own && let Some((first, last)) = response.damage.first().zip(response.damage.last()) {
-        let verified = Offset(0)..Offset(0);
-        let lost = first.start..last.end;
-        tiering
-            .metadata
-            .submit(SetLostOffsets {
-                name: at.name,
-                replaced_at: at.log.replaced_at,
-                verified,
-                lost,
-            })
-            .await?;
-    }
-    Ok(response)
 }

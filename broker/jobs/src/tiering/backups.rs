@@ -80,6 +80,8 @@ impl WriteBackups {
             BackupStep::Claim => {
                 store.check_unused().await?;
                 store.probe().await?;
+                // A restore takes a bucket with backups but without a mark for that of an earlier release.
+                store.renew_mark(known.cluster_id()).await?;
                 (1, 0)
             }
         };
@@ -89,7 +91,7 @@ impl WriteBackups {
             if collects { store.partitions(known.partition_count()).await.ok() } else { None };
         // After the listing: the objects of a topic that is being restored look like those of a deleted one. A restore
         // that has ended by now has its entry before that of this backup.
-        let collects = collects && !tiering.state.topic_restores.is_running();
+        let collects = collects && tiering.state.topic_restores.running().is_none();
         write_next(tiering, tier, &self.schedule, number, newest_sequence).await?;
         if collects {
             self.schedule.change(|schedule| schedule.on_collection_due(number, listed));

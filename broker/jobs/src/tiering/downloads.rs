@@ -74,7 +74,7 @@ pub(super) async fn load(
         let downloaded = if is_last {
             Ok((continuation.markers.clone(), from))
         } else {
-            store.download(at, from).await
+            store.download_ahead(at, from).await
         };
         let batches = match downloaded {
             Ok((batches, _)) if *is_begun && is_after_gap() => {

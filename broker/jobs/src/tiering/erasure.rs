@@ -15,8 +15,9 @@ use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicId, TopicIdPartition}
 use varve_runtime::clock;
 use varve_tier::RemotePartition;
 use varve_tier::erasure::{ErasedObjects, RemotePrefix};
+use varve_tier::origins::Origin;
 
-use super::backups::{back_up, check_newest_backup};
+use super::backups::{back_up, back_up_now, check_newest_backup};
 use super::commits::commit;
 use super::error::BackupError;
 use super::scope::{OpenBucket, Tiering};
@@ -170,6 +171,31 @@ pub async fn may_have_former_topics(tiering: &Tiering, owner: &Owner, name: &str
     !matches!(timeout(SEARCH_TIMEOUT, searching).await, Ok(Ok(found)) if found.is_empty())
 }
 
+/// What the bucket shows about the records that an erasure does not reach.
+#[derive(Debug, Default)]
+pub struct BucketRemains {
+    /// Whether the store keeps deleted objects.
+    pub has_versions: bool,
+    pub origins: Vec<Origin>,
+}
+
+/// `None` if the bucket fails or is slow.
+pub async fn find_remains(tiering: &Tiering, owner: &Owner) -> Option<BucketRemains> {
+    let Some(tier) = tiering.remote.tier() else {
+        return tiering.remote.url().is_none().then(BucketRemains::default);
+    };
+    let store = Arc::clone(&tier.store);
+    let searching = async {
+        let _turn = tiering.remote.inspections.acquire(owner).await;
+        let finding = tier.run(async move {
+            let has_versions = store.keeps_deleted().await.ok()?;
+            Some(BucketRemains { has_versions, origins: store.origins().await.ok()? })
+        });
+        finding.await
+    };
+    timeout(SEARCH_TIMEOUT, searching).await.ok()?
+}
+
 fn unfinished(image: &MetadataImage) -> impl Iterator<Item = &Erasure> {
     image.history().erasures().filter(|erasure| !erasure.is_bucket_erased)
 }
@@ -224,6 +250,9 @@ async fn erase(
     if check_newest_backup(tiering, tier).await? < image.bucket().sequence {
         back_up(tiering, image.bucket().sequence).await?;
     }
+    if !erase_failed_copies(tiering, tier, &erasures).await? {
+        return Ok(());
+    }
     let former = tier.store.find_former_topics(&names, image).await?;
     // The others have erasures of their own, which keep each backup complete at all times.
     objects.former_topics =
@@ -233,6 +262,38 @@ async fn erase(
     tier.store.check_not_empty().await?;
     tiering.metadata.submit(ConfirmBucketErasures(erasures)).await?;
     Ok(())
+}
+
+/// Deletes the objects of all restores that have left no topic. Returns false while one of an erased topic runs.
+async fn erase_failed_copies(
+    tiering: &Tiering,
+    tier: &Tier,
+    erasures: &[Erasure],
+) -> Result<bool, BackupError> {
+    let mut origins = tier.store.origins().await?;
+    let running = tiering.state.topic_restores.running();
+    if let Some(origin) = origins.extract_if(.., |origin| Some(origin.copy) == running).next()
+        && erasures.iter().any(|erasure| {
+            erasure.topic_id == origin.source
+                || (erasure.is_by_name && origin.has_source_name(&erasure.name))
+        })
+    {
+        return Ok(false);
+    }
+    let is_unknown =
+        |origin: &Origin| tiering.metadata.committed().stored_topic(origin.copy).is_none();
+    origins.retain(is_unknown);
+    if !origins.is_empty() {
+        let backed_up = tier.store.backed_up_topics().await?;
+        origins.retain(|origin| !backed_up.contains(&origin.copy));
+    }
+    if !origins.is_empty() {
+        // Only a commit proves that no other controller has begun these restores, and that none is committed late.
+        back_up_now(tiering).await?;
+        origins.retain(is_unknown);
+        tier.store.delete_copies(&origins).await?;
+    }
+    Ok(true)
 }
 
 async fn find_prefixes(

@@ -42,15 +42,29 @@ pub enum BackupError {
     Failed(ErrorCode, String),
     #[error("the bucket is slow, or does not respond; try again")]
     TimedOut,
+    /// A client that repeats the request loses no work.
+    #[error(transparent)]
+    Interrupted(RemoteError),
+    #[error(
+        "cluster {0} still uses the bucket, and would lose records; to restore beside it, name an empty bucket or \
+         prefix with --to, or else stop that cluster first"
+    )]
+    InUse(String),
 }
 
 impl BackupError {
+    pub(super) fn of_repeatable(error: RemoteError) -> Self {
+        if error.may_pass() { Self::Interrupted(error) } else { Self::Remote(error) }
+    }
+
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Change(error) => error.code(),
             Self::Failed(code, _) => *code,
             Self::Restore(RestoreError::Topic(error)) => error.code(),
-            Self::TimedOut | Self::NotWritten(_) => ErrorCode::RequestTimedOut,
+            Self::TimedOut | Self::NotWritten(_) | Self::Interrupted(_) => {
+                ErrorCode::RequestTimedOut
+            }
             Self::DamagedOffsets(_) | Self::Choice(ChoiceError::Damaged { .. }) => {
                 ErrorCode::CorruptMessage
             }
@@ -67,6 +81,7 @@ impl BackupError {
             | Self::Restore(_)
             | Self::NoBucket
             | Self::LocksOut
+            | Self::InUse(_)
             | Self::Refused(_) => ErrorCode::InvalidRequest,
         }
     }

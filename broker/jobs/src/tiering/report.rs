@@ -18,6 +18,8 @@ use crate::runner::Job;
 
 /// The damaged partitions that get their own warning.
 const NAMED_LOSSES_MAX: usize = 10;
+/// The topics with a paused retention that get their own warning.
+const NAMED_PAUSES_MAX: usize = 20;
 /// The losses of records that health names. The logs of the leaders have all.
 const LOSSES_MAX: usize = 100;
 
@@ -45,6 +47,7 @@ impl Tiering {
             conditions.extend(failures.lasting_except(WriteBackups::ACTIVITY, clock::monotonic()));
         }
         conditions.extend(self.backup_conditions());
+        conditions.extend(paused_retentions(&image));
         let losses = self.losses();
         let damaged_count = losses.len() as u64;
         for (topic, partition, lost) in losses.into_iter().take(NAMED_LOSSES_MAX) {
@@ -205,6 +208,17 @@ impl Tiering {
             }
         }
     }
+}
+
+/// The last condition stands for all further topics.
+fn paused_retentions(image: &MetadataImage) -> Vec<Condition> {
+    let paused = image.topics().filter(|topic| topic.is_retention_paused());
+    let mut names: Vec<_> = paused.map(|topic| topic.name.to_string()).collect();
+    names.sort();
+    let other_count = names.drain(names.len().min(NAMED_PAUSES_MAX)..).count() as u64;
+    let last = names.pop().map(|topic| Condition::RetentionPaused { topic, other_count });
+    let named = names.into_iter().map(|topic| Condition::RetentionPaused { topic, other_count: 0 });
+    named.chain(last).collect()
 }
 
 fn is_offsets_topic_configured(topic: &TopicImage) -> bool {

@@ -17,7 +17,7 @@ use varve_tier::DOWNLOAD_BLOCKS_MAX;
 
 use super::downloads::{load, load_producers};
 use super::local_copies::{check_uploaded, explain};
-use super::scope::{OpenBucket, permits};
+use super::scope::OpenBucket;
 use crate::failures::{Attempts, Failure};
 use crate::runner::{EachBroker, Job, Progress, Running};
 
@@ -165,19 +165,16 @@ impl Worker {
         request: BucketRequest,
         begun_load: &mut Option<LeaderEpoch>,
     ) -> Result<(), String> {
-        let OpenBucket { tiering, tier, memory, .. } = &*self.bucket;
+        let OpenBucket { tiering, tier, .. } = &*self.bucket;
         let at = handle.pointer();
         // The blocks, and the batches that are made of them.
-        let limits = tiering.remote.limits;
-        let block_permits = permits(
-            (2 * DOWNLOAD_BLOCKS_MAX * limits.block_bytes_max).min(limits.upload_bytes_max),
-        );
+        let step_bytes_max = (DOWNLOAD_BLOCKS_MAX * tiering.remote.limits.block_bytes_max) as u64;
+        let load_bytes = if at.log.is_copy() { 2 * step_bytes_max } else { 0 };
         let response = match request {
             BucketRequest::Load(epoch) if epoch != at.leader_epoch => return Ok(()),
             BucketRequest::Load(epoch) => {
                 let _turn = self.loads.acquire().await;
-                let _memory =
-                    memory.acquire_many(if at.log.is_copy() { block_permits } else { 0 }).await;
+                let _memory = tiering.remote.transfers.take(load_bytes).await;
                 let mut is_begun = *begun_load == Some(epoch);
                 let result = load(tiering, tier, handle, &at, &mut is_begun).await;
                 *begun_load = (is_begun && result.is_err()).then_some(epoch);

@@ -1,11 +1,12 @@
 //! Restores a backup, on the controller of a new cluster.
 //!
-//! 1. It writes a new copy of the offsets topic, without members and without offsets beyond the restored ends. No
+//! 1. It copies the backup to its destination, or waits until the owner of the bucket is gone (`takeover`).
+//! 2. It writes a new copy of the offsets topic, without members and without offsets beyond the restored ends. No
 //!    cluster deletes these objects while the backup is kept, because their version is higher than that in it.
-//! 2. It takes over the bucket, if the backup is still kept. It writes no backup of its own until the third step.
-//! 3. It commits the metadata in one entry. Each leader then continues the uploaded records (`downloads`).
+//! 3. It takes over the bucket, if the backup is still kept. It writes no backup of its own until the last step.
+//! 4. It commits the metadata in one entry. Each leader then continues the uploaded records (`downloads`).
 //!
-//! A failure in the first step leaves the bucket to its owner. All steps can be repeated.
+//! A failure before the third step leaves the bucket to its owner. All steps can be repeated.
 
 use std::sync::Arc;
 
@@ -19,15 +20,18 @@ use varve_coordinator::groups::Replay;
 use varve_coordinator::groups::records::CoordinatorRecord;
 use varve_coordinator::{LogRecord, owner_header};
 use varve_groups::coordinator::LoadedLog;
-use varve_metadata::CONSUMER_OFFSETS;
-use varve_metadata::record::BucketRecord;
+use varve_metadata::record::{BucketRecord, ConfigRecord, ConfigTarget};
+use varve_metadata::topic_config::RETENTION_PAUSED;
+use varve_metadata::{CONSUMER_OFFSETS, MetadataImage};
 use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::records::{BatchBuilder, Batches, Compression, NewRecord};
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 use varve_tier::{NewSegment, RemotePartition, Store, TierLimits};
 
 use super::error::BackupError;
+use super::expiring::{find_expiring, restorable_partitions, retained_partitions};
 use super::scope::Tiering;
+use super::takeover::{check_abandoned, copy_backup};
 use crate::remote::Tier;
 
 /// The partitions of the offsets topic that are in memory at once.
@@ -35,33 +39,34 @@ const PARTITIONS_MAX: usize = 4;
 /// A batch ends after this many bytes, or those of a block.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct RestoreOptions {
     /// Of the backup.
     pub number: u64,
     /// Whether a partition of the offsets topic ends at its first damaged object.
     pub ignores_damage: bool,
+    /// The bucket of the restored cluster. `None` takes over that of the backup.
+    pub destination: Option<Arc<Tier>>,
 }
 
 /// Succeeds at once if the cluster was restored from this backup. A restore continues if the result is dropped,
 /// and the next call waits for it.
 pub async fn restore(
-    tiering: &Tiering,
+    tiering: &Arc<Tiering>,
     acting: &MetadataHandle,
     tier: Arc<Tier>,
     order: RestoreOptions,
 ) -> Result<(), BackupError> {
+    let url = &order.destination.as_ref().unwrap_or(&tier).url;
     let is_restored = || {
         let image = tiering.metadata.committed();
-        image.bucket().restored_from == order.number && image.bucket().owned_url == tier.url
+        image.bucket().restored_from == order.number && image.bucket().owned_url == *url
     };
     while !is_restored() {
         let start = || {
-            let metadata = acting.clone();
-            let own = Arc::clone(&tier);
-            let limits = tiering.remote.limits;
-            let running = tier.run(async move { run(&metadata, &own, &limits, order).await });
-            running
+            let running =
+                run(Arc::clone(tiering), acting.clone(), Arc::clone(&tier), order.clone());
+            tier.run(running)
                 .map(|result| result.map_err(|error| (error.code(), error.to_string())))
                 .boxed()
                 .shared()
@@ -75,45 +80,42 @@ pub async fn restore(
 }
 
 async fn run(
-    metadata: &MetadataHandle,
-    tier: &Tier,
-    limits: &TierLimits,
+    tiering: Arc<Tiering>,
+    metadata: MetadataHandle,
+    tier: Arc<Tier>,
     order: RestoreOptions,
 ) -> Result<(), BackupError> {
-    let store = &*tier.store;
+    let from = tier.store.patient();
     let image = metadata.committed();
-    let source = store.choose_backup(order.number, &store.kept_backups().await?).await?.image()?;
+    let chosen = from.choose_backup(order.number, &from.kept_backups().await?).await?;
+    let mut source = chosen.image()?;
     check_restore(&image, &source)?;
-    store.probe().await?;
+    let own = order.destination.as_ref().unwrap_or(&tier);
+    let store = &own.store.patient();
+    if order.destination.is_some() {
+        source = copy_backup(&tiering, &from, store, &chosen, order.ignores_damage).await?;
+    } else {
+        check_abandoned(&tiering, store).await?;
+        store.probe().await?;
+    }
 
-    let topic = source.topic(CONSUMER_OFFSETS).into_iter();
-    let partitions = topic.flat_map(|topic| topic.topic_id_partitions().zip(&topic.partitions));
-    let partitions: Vec<_> = partitions
-        .map(|(name, partition)| RemotePartition {
-            name,
-            leader_epoch: partition.leader_epoch,
-            log: partition.remote,
-        })
-        .collect();
-    let restored = &source;
     let now = metadata.now().wall;
-    let rewrites = stream::iter(partitions).map(|at| async move {
-        let records = read_offsets(store, &at, order, now).await?.into_restored(now, restored);
-        write_offsets(store, &at, records, limits, now).await
-    });
-    let offsets = rewrites.buffered(PARTITIONS_MAX).try_collect().await?;
+    let offsets = rewrite_offsets(&tiering, store, &source, order.ignores_damage, now).await?;
+    pause_retention(&metadata, store, &mut source, now).await?;
 
     check_restore(&metadata.committed(), &source)?;
     let backup = store.take_over(order.number, image.cluster_id()).await?;
     assert_eq!(backup.cluster_id, image.cluster_id(), "the takeover precedes the metadata");
+    store.renew_mark(image.cluster_id()).await?;
     tracing::info!(
         backup = order.number,
         former_cluster = source.cluster_id(),
-        "took over the bucket for a restore"
+        url = own.url,
+        "took over a bucket for a restore"
     );
     let bucket = BucketRecord {
         sequence: backup.sequence,
-        owned_url: tier.url.clone(),
+        owned_url: own.url.clone(),
         restored_from: order.number,
         newest_backup: backup.number,
         held: source.bucket().held.clone(),
@@ -124,10 +126,47 @@ async fn run(
     Ok(())
 }
 
+async fn pause_retention(
+    metadata: &MetadataHandle,
+    store: &Store,
+    source: &mut MetadataImage,
+    now: TimestampMs,
+) -> Result<(), BackupError> {
+    let layers = source.config_layers(None, metadata.fixed());
+    let partitions =
+        source.topics().flat_map(|topic| retained_partitions(topic, &layers)).collect();
+    let pause = |id| ConfigRecord {
+        target: ConfigTarget::Topic(id),
+        name: RETENTION_PAUSED.to_owned(),
+        value: Some("true".to_owned()),
+    };
+    let expiring = find_expiring(store, partitions, now).await?;
+    let records: Vec<_> = expiring.into_iter().map(|id| pause(id).into()).collect();
+    source.apply_all(&records).expect("the topics exist");
+    Ok(())
+}
+
+/// Returns the pointers of the offsets topic.
+async fn rewrite_offsets(
+    tiering: &Tiering,
+    store: &Store,
+    source: &MetadataImage,
+    ignores_damage: bool,
+    now: TimestampMs,
+) -> Result<Vec<RemoteLog>, BackupError> {
+    let partitions = source.topic(CONSUMER_OFFSETS).map(|topic| restorable_partitions(topic));
+    let rewrites = stream::iter(partitions.unwrap_or_default()).map(|at| async move {
+        let records =
+            read_offsets(store, &at, ignores_damage, now).await?.into_restored(now, source);
+        write_offsets(store, &at, records, &tiering.remote.limits, now).await
+    });
+    rewrites.buffered(PARTITIONS_MAX).try_collect().await
+}
+
 async fn read_offsets(
     store: &Store,
     at: &RemotePartition,
-    order: RestoreOptions,
+    ignores_damage: bool,
     now: TimestampMs,
 ) -> Result<Replay, BackupError> {
     let mut log = LoadedLog::<Replay>::default();
@@ -135,7 +174,7 @@ async fn read_offsets(
     let mut lacks_markers = from < at.log.end && at.log.marker_count > 0;
     while from < at.log.end || lacks_markers {
         let downloaded = if from < at.log.end {
-            store.download(at, from).await
+            store.download_ahead(at, from).await
         } else {
             // Only the manifest has the outcome of the transactions that are open at the end.
             lacks_markers = false;
@@ -157,7 +196,7 @@ async fn read_offsets(
         };
         match damage {
             None => {}
-            Some(error) if order.ignores_damage => {
+            Some(error) if ignores_damage => {
                 tracing::warn!(partition = %at.name, error, "skipped corrupt or missing committed offsets");
                 break;
             }

@@ -10,6 +10,7 @@ use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::{REMOTE_BACKUP_INTERVAL, REMOTE_UPLOAD_INTERVAL};
 use varve_partition::shard::Partitions;
 use varve_protocol::messages::commit_remote_logs::CompletedUpload;
+use varve_protocol::messages::manage_backups::RestoreProgress;
 use varve_protocol::vocabulary::{MonotonicMs, TopicIdPartition};
 use varve_runtime::metrics::Gauge;
 use varve_runtime::vitals::Vitals;
@@ -17,7 +18,7 @@ use varve_storage::AnyDisk;
 use varve_tier::backups::OwnerError;
 use varve_tier::schedule::{Facts, Schedule};
 
-use super::restore_state::{Restoring, TopicRestores};
+use super::restore_state::{CopyProgress, Restoring, TopicRestores};
 use super::turns::UploadTurns;
 use crate::cleanup::Cleanup;
 use crate::remote::{RemoteStorage, Tier};
@@ -47,6 +48,7 @@ pub(crate) struct TieringState {
     /// The restore that runs, or whose result no request has taken. Held for a copy.
     pub(super) restoring: Mutex<Option<Restoring>>,
     pub(super) topic_restores: TopicRestores,
+    pub(super) copy_progress: CopyProgress,
     pub(crate) upload_turns: UploadTurns,
     /// Of the partitions that this broker leads: what waits for its upload, and for how long it is overdue.
     pub(super) lag_bytes: Gauge,
@@ -58,8 +60,6 @@ pub(crate) struct TieringState {
 pub(crate) struct OpenBucket {
     pub(super) tiering: Arc<Tiering>,
     pub(super) tier: Arc<Tier>,
-    /// One permit for each KiB of records that are being uploaded or loaded.
-    pub(super) memory: Semaphore,
     pub(super) checks: Semaphore,
     /// The last check of the owner before a local deletion, and its time. Held during a check.
     pub(super) owner_check: tokio::sync::Mutex<Option<(Result<(), OwnerError>, MonotonicMs)>>,
@@ -93,6 +93,12 @@ impl Tiering {
     #[must_use]
     pub fn awaited_uploads(&self) -> Vec<TopicIdPartition> {
         self.schedule().read(Schedule::awaited_uploads)
+    }
+
+    /// Of a restore that runs.
+    #[must_use]
+    pub fn restore_progress(&self) -> RestoreProgress {
+        self.state.copy_progress.get()
     }
 
     /// A broker without a running cut ignores them.
@@ -129,9 +135,9 @@ impl Tiering {
 
 impl OpenBucket {
     pub(super) fn new(tiering: Arc<Tiering>, tier: Arc<Tier>) -> Self {
-        let memory = Semaphore::new(permits(tiering.remote.limits.upload_bytes_max) as usize);
+        tier.store.act_for(tiering.metadata.committed().cluster_id());
         let checks = Semaphore::new(CHECKS_MAX);
-        Self { tiering, tier, memory, checks, owner_check: Default::default() }
+        Self { tiering, tier, checks, owner_check: Default::default() }
     }
 
     /// Whether the bucket has a backup of this cluster, and no known problem. The controller reports one.
@@ -155,9 +161,4 @@ impl SharedSchedule {
         // The sender lives as long as `self`.
         let _ = self.0.subscribe().wait_for(holds).await;
     }
-}
-
-/// Of [`OpenBucket::memory`].
-pub(super) fn permits(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(1_024)).expect("it fits into memory")
 }

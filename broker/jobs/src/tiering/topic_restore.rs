@@ -5,47 +5,72 @@
 //! 2. It commits the topic with its pointers in one entry. Each leader then loads its partition (`downloads`).
 //!
 //! No garbage is collected in between. After a failure, the copied objects belong to no topic, so they are garbage.
+//! A purge finds them earlier, by their origin.
 
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use varve_cluster::metadata_log::MetadataHandle;
-use varve_controller::{ChangeError, RestoreTopic, select_topic};
-use varve_metadata::topic_config::topic_config;
+use varve_controller::{
+    ChangeError, RestoreError, RestoreTopic, former_rights, is_being_erased, select_topic,
+};
+use varve_metadata::topic_config::{RETENTION_PAUSED, topic_config};
 use varve_metadata::{MetadataImage, TopicImage};
-use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::{TopicId, TopicIdPartition};
 use varve_runtime::random;
-use varve_tier::RemotePartition;
+use varve_tier::BucketCopy;
+use varve_tier::origins::Origin;
 
 use super::error::BackupError;
+use super::expiring::{find_expiring, restorable_partitions, retained_partitions};
 use super::restore_state::{Attempt, TopicOrder};
 use super::scope::Tiering;
 use crate::remote::Tier;
 
-/// The partitions that are copied at once. Each has one segment in memory, twice.
-const PARTITIONS_MAX: usize = 4;
+/// The partitions that are copied at once, as far as the memory allows.
+const PARTITIONS_MAX: usize = 8;
 
 /// The settings that decide which records a topic keeps.
 const CLEANUP_SETTINGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 
-/// Fails unless the cluster can restore the topic from the backup with the image `source`. Changes nothing.
+/// Fails unless the cluster can restore the topic from the backup with the image `source`. Returns who would gain
+/// access to its records. Changes nothing.
 pub async fn check_topic(
     metadata: &MetadataHandle,
     source: &MetadataImage,
     order: &TopicOrder,
-) -> Result<(), BackupError> {
-    let source = find_topic(metadata, source, order)?;
-    let id = TopicId(random::id());
-    let name = order.new_name.clone();
-    let check = RestoreTopic { backup: order.number, source, name, id, logs: None };
-    Ok(metadata.submit(check).await??)
+) -> Result<Vec<String>, BackupError> {
+    let change = plan(metadata, source, order, TopicId(random::id()))?;
+    let RestoreTopic { name, former_rights, source, .. } = &change;
+    let readers = metadata.committed().security().new_readers(name, former_rights, &source.name);
+    let readers = Vec::from_iter(readers);
+    metadata.submit(RestoreTopic { accepted_readers: readers.clone(), ..change }).await??;
+    Ok(readers)
+}
+
+/// A change that only checks the order.
+fn plan(
+    metadata: &MetadataHandle,
+    backup: &MetadataImage,
+    order: &TopicOrder,
+    id: TopicId,
+) -> Result<RestoreTopic, BackupError> {
+    let source = find_topic(metadata, backup, order)?;
+    Ok(RestoreTopic {
+        backup: order.number,
+        former_rights: former_rights(backup, &source, &order.topic),
+        accepted_readers: order.accepted_readers.clone(),
+        source,
+        name: order.new_name.clone(),
+        id,
+        logs: None,
+    })
 }
 
 /// A restore continues if the result is dropped. The next call with the same order gets its result.
 pub async fn restore_topic(
-    tiering: &Tiering,
+    tiering: &Arc<Tiering>,
     acting: &MetadataHandle,
     from: Arc<Tier>,
     order: TopicOrder,
@@ -69,7 +94,7 @@ pub async fn restore_topic(
             {
                 known.clone()
             }
-            _ => last.insert(start(acting.clone(), from, to, order)).clone(),
+            _ => last.insert(start(Arc::clone(tiering), acting.clone(), from, to, order)).clone(),
         }
     };
     attempt.result.await.map_err(|(code, message)| {
@@ -78,12 +103,18 @@ pub async fn restore_topic(
     })
 }
 
-fn start(metadata: MetadataHandle, from: Arc<Tier>, to: Arc<Tier>, order: TopicOrder) -> Attempt {
+fn start(
+    tiering: Arc<Tiering>,
+    acting: MetadataHandle,
+    from: Arc<Tier>,
+    to: Arc<Tier>,
+    order: TopicOrder,
+) -> Attempt {
     let id = TopicId(random::id());
     let own = order.clone();
     let running = Arc::clone(&from).run(async move {
         // Another controller may delete the copies as garbage.
-        let restored = metadata.while_controller(run(&metadata, &from, &to, &own, id)).await;
+        let restored = acting.while_controller(run(&tiering, &acting, &from, &to, &own, id)).await;
         restored.unwrap_or(Err(ChangeError::NotController.into()))
     });
     let result = running.map(|result| result.map_err(|error| (error.code(), error.to_string())));
@@ -91,38 +122,41 @@ fn start(metadata: MetadataHandle, from: Arc<Tier>, to: Arc<Tier>, order: TopicO
 }
 
 async fn run(
+    tiering: &Tiering,
     metadata: &MetadataHandle,
-    from: &Tier,
-    to: &Tier,
+    from_tier: &Tier,
+    to_tier: &Tier,
     order: &TopicOrder,
     id: TopicId,
 ) -> Result<(), BackupError> {
-    let kept = from.store.kept_backups().await?;
-    let image = from.store.choose_backup(order.number, &kept).await?.image()?;
-    check_topic(metadata, &image, order).await?;
-    let source = find_topic(metadata, &image, order)?;
+    let from = &from_tier.store.patient();
+    let to = &to_tier.store.patient();
+    let image = from.choose_backup(order.number, &from.kept_backups().await?).await?.image()?;
+    let mut change = plan(metadata, &image, order, id)?;
+    metadata.submit(change.clone()).await??;
+    let source = &mut change.source;
+    to.write_origin(Origin::new(id, source.id, &source.name)).await?;
 
-    let partitions = source.topic_id_partitions().zip(&source.partitions);
-    let partitions: Vec<_> = partitions
-        .map(|(name, partition)| RemotePartition {
-            name,
-            leader_epoch: partition.leader_epoch,
-            log: partition.restorable(),
-        })
-        .collect();
-    let store = &to.store;
-    let copies = stream::iter(partitions).map(|at| async move {
-        let name = TopicIdPartition { topic_id: id, ..at.name };
-        store.copy_log(&from.store, &at, name, metadata.now().wall).await
+    let retained = retained_partitions(source, &metadata.layers(&metadata.committed()));
+    if !find_expiring(from, retained, metadata.now().wall).await?.is_empty() {
+        source.configs.insert(RETENTION_PAUSED.to_owned(), "true".to_owned());
+    }
+    let partitions = restorable_partitions(source);
+    let copied_bytes = tiering.state.copy_progress.begin(&partitions);
+    let copy = BucketCopy { from, to, memory: &tiering.remote.transfers, copied_bytes };
+    let copies = stream::iter(partitions).map(|at| {
+        copy.copy_log(at, TopicIdPartition { topic_id: id, ..at.name }, metadata.now().wall)
     });
-    let logs: Vec<RemoteLog> = copies.buffered(PARTITIONS_MAX).try_collect().await?;
+    let logs = tokio::select! {
+        biased;
+        () = until_erased(metadata, source) => return Err(RestoreError::BeingErased.into()),
+        logs = copies.buffered(PARTITIONS_MAX).try_collect() => logs?,
+    };
 
-    if metadata.committed().bucket().usable_url() != Some(&to.url) {
+    if metadata.committed().bucket().usable_url() != Some(&to_tier.url) {
         return Err(ChangeError::Outdated.into());
     }
-    let name = order.new_name.clone();
-    let change = RestoreTopic { backup: order.number, source, name, id, logs: Some(logs) };
-    metadata.submit(change).await??;
+    metadata.submit(RestoreTopic { logs: Some(logs), ..change }).await??;
     tracing::info!(
         backup = order.number,
         topic = order.topic,
@@ -130,6 +164,17 @@ async fn run(
         "restored a topic from a backup"
     );
     Ok(())
+}
+
+/// The purge waits for the end of the restore, which could not succeed anyway.
+async fn until_erased(metadata: &MetadataHandle, source: &TopicImage) {
+    loop {
+        let index = metadata.applied_index();
+        if is_being_erased(&metadata.committed(), source) {
+            return;
+        }
+        metadata.wait_applied_change(index).await;
+    }
 }
 
 /// The topic as the restore creates it.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
-use varve_metadata::topic_config::{REMOTE_SKIP_DAMAGED, REMOTE_UPLOAD_INTERVAL};
+use varve_metadata::topic_config::{REMOTE_SKIP_DAMAGED, REMOTE_UPLOAD_INTERVAL, RETENTION_PAUSED};
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_partition::shard::PartitionHandle;
 use varve_protocol::ErrorCode;
@@ -16,7 +16,9 @@ use varve_sabotage::{self as sabotage, Sabotage};
 use varve_storage::ReadError;
 use varve_tier::backups::OwnerError;
 use varve_tier::policy::{LogFacts, Purpose, Rules, Task};
-use varve_tier::{NewSegment, RemoteError, RemotePartition, Retention, RetentionPlan, Upload};
+use varve_tier::{
+    MergeLimits, NewSegment, RemoteError, RemotePartition, Retention, RetentionPlan, Upload,
+};
 
 use super::backups::check_newest_backup;
 use super::scope::{OpenBucket, Tiering};
@@ -281,7 +283,7 @@ impl Uploader {
             }
             upload.mark_as_copy(handle.reader().cleaned_end());
         }
-        upload.add(segments).await?;
+        upload.add_merging(segments, rules.merge, &self.tiering().remote.transfers).await?;
         Ok(Some(self.finish(handle, upload, rules).await?))
     }
 
@@ -334,7 +336,7 @@ impl Uploader {
                 if segments.is_empty() || handle.leader_epoch() != epoch {
                     return Ok(None);
                 }
-                upload.add(segments).await?;
+                upload.add_merging(segments, rules.merge, &self.tiering().remote.transfers).await?;
             }
             match intact_end.is_some() && reader.compacted_end() > pass.start {
                 true if pass.is_empty() => return Err(overtaken),
@@ -415,15 +417,12 @@ impl Uploader {
             let waiting = bytes_between(handle, from, end);
             let size =
                 (waiting + waiting / 4 + limits.block_bytes_max).min(limits.segment_bytes_max);
-            let count = super::scope::permits(size);
+            let memory = &self.tiering().remote.transfers;
             let permit = match segments.is_empty() {
-                true => self.bucket.memory.acquire_many(count).await.ok(),
-                false => self
-                    .bucket
-                    .memory
-                    .try_acquire_many(count)
-                    .ok()
-                    .filter(|_| waiting >= limits.segment_bytes_max),
+                true => Some(memory.take(size as u64).await),
+                false => {
+                    memory.try_take(size as u64).filter(|_| waiting >= limits.segment_bytes_max)
+                }
             };
             let Some(permit) = permit else { break };
             let reader = handle.reader().clone();
@@ -478,6 +477,7 @@ pub(super) fn rules_of(
     let local_ms =
         local_ms.map_or(i64::MAX, |ms| ms.cast_signed().max(LOCAL_RETENTION_WAIT_MS_MIN));
     let local_ms = if is_space_low && !is_copied { LOCAL_RETENTION_WAIT_MS_MIN } else { local_ms };
+    let limit = |name: &str| limit(name).filter(|_| !values.boolean(RETENTION_PAUSED));
     let retention_ms = limit("retention.ms").filter(|_| tiering.metadata.allows_expiry());
     let retention = Retention {
         oldest: retention_ms.map(|ms| TimestampMs(now.wall.0.saturating_sub(ms.cast_signed()))),
@@ -485,6 +485,7 @@ pub(super) fn rules_of(
     };
     Rules {
         now: now.wall,
+        merge: MergeLimits::new(values.retention_limits(), &tiering.remote.limits),
         purpose,
         is_compacted,
         may_skip_corrupt: values.boolean(REMOTE_SKIP_DAMAGED),

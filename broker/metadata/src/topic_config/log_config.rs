@@ -10,7 +10,7 @@ use varve_storage::{CleanupPolicy, LogConfig, TimestampType};
 use super::ConfigMap;
 use super::broker::{CLEANUP_PAUSED, COMPACTION_BACKOFF};
 use super::describe::ConfigLayers;
-use super::topic::INTERNAL_SEGMENT_BYTES;
+use super::topic::{INTERNAL_SEGMENT_BYTES, RETENTION_PAUSED};
 use super::topic_values::TopicValues;
 
 /// Kafka allows 0. The index is in memory here, and a denser one makes no read faster.
@@ -56,9 +56,12 @@ impl ConfigLayers<'_> {
         let unless_paused = |name, never| if is_paused { never } else { values.integer(name) };
         let compact = values.has_policy("compact");
         let tiering = values.tiering();
+        // The bucket has what the replicas of a tiered topic delete.
+        let keeps_all =
+            is_paused || (values.boolean(RETENTION_PAUSED) && tiering != Tiering::Tiered);
         // -2 stands for the limit of the whole log, and -1 for none.
         let retention = |total: &'static str, local: &str| match (
-            unless_paused(total, -1),
+            if keeps_all { -1 } else { values.integer(total) },
             values.integer(local),
         ) {
             (total, local) if tiering != Tiering::Tiered || is_paused || local < 0 => total,
@@ -108,7 +111,8 @@ impl TopicValues<'_> {
     /// What retention keeps of each partition, in both tiers together.
     #[must_use]
     pub fn retention_limits(&self) -> RetentionLimits {
-        let limit = |name| if self.has_policy("delete") { self.integer(name).max(-1) } else { -1 };
+        let deletes = self.has_policy("delete") && !self.boolean(RETENTION_PAUSED);
+        let limit = |name| if deletes { self.integer(name).max(-1) } else { -1 };
         RetentionLimits { ms: limit("retention.ms"), bytes: limit("retention.bytes") }
     }
 

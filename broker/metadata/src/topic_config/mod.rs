@@ -52,8 +52,8 @@ pub(crate) use renamed::{with_present_names, with_stored_names};
 pub use static_config::StaticConfig;
 pub use topic::{
     BACKUP_DEFAULT, BACKUP_ENABLE, DELETION_PROTECTION, INTERNAL_SEGMENT_BYTES, READ_ONLY,
-    REMOTE_COPY_DISABLE, REMOTE_ENABLE, REMOTE_SKIP_DAMAGED, TOPIC_CONFIGS, UNDO_RETENTION,
-    topic_config,
+    REMOTE_COPY_DISABLE, REMOTE_ENABLE, REMOTE_SKIP_DAMAGED, RETENTION_PAUSED, TOPIC_CONFIGS,
+    UNDO_RETENTION, topic_config,
 };
 pub use topic_values::TopicValues;
 pub use value::{ConfigValue, InvalidValue, is_bucket_url};

@@ -31,6 +31,8 @@ pub const BACKUP_DEFAULT: &str = "log.backup.enable";
 pub const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
 /// Whether uploads and loads give up corrupt or missing data.
 pub const REMOTE_SKIP_DAMAGED: &str = "remote.skip.damaged.enable";
+/// The key that keeps retention from deleting the records of a topic.
+pub const RETENTION_PAUSED: &str = "retention.paused";
 /// How long an operation can be undone.
 pub const UNDO_RETENTION: &str = "undo.retention.ms";
 
@@ -447,6 +449,13 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         Some("log.retention.ms"),
         "How long records are kept before their segments are deleted, in milliseconds; -1 for no \
          limit.",
+    ),
+    boolean(
+        RETENTION_PAUSED,
+        "false",
+        None,
+        "Only in varve: keeps the records beyond retention.ms and retention.bytes. A restore sets it \
+         for topics that would lose records within a day.",
     ),
     int(
         "segment.bytes",

@@ -33,7 +33,7 @@ use varve_groups::coordinator::transactions::{MarkerSender, TransactionCoordinat
 use varve_groups::lag::LagMeter;
 use varve_groups::share::{ShareContext, ShareLeader};
 use varve_jobs::mirroring::Sources;
-use varve_jobs::remote::RemoteStorage;
+use varve_jobs::remote::{RemoteStorage, SimulatedBuckets};
 use varve_jobs::{JobFaults, Jobs, Services};
 use varve_mirror::SourceSettings;
 use varve_net::listener::{Admission, DescriptorPlan, ServerLimits};
@@ -102,6 +102,8 @@ pub struct Setup {
     pub tier: TierLimits,
     /// Replaces the bucket, whatever its URL is.
     pub bucket: Option<Arc<dyn Bucket>>,
+    /// The exceptions from `bucket`, by URL.
+    pub other_buckets: BTreeMap<String, Arc<dyn Bucket>>,
     /// Replaces the files in `mirror.sources_dir`.
     pub sources: Option<BTreeMap<String, SourceSettings>>,
     /// Whether the configuration is translated from Kafka's, whose users expect a restart to apply it.
@@ -121,6 +123,7 @@ impl Default for Setup {
             job_faults: None,
             tier: TierLimits::default(),
             bucket: None,
+            other_buckets: BTreeMap::new(),
             sources: None,
             is_translated: false,
         }
@@ -427,7 +430,10 @@ impl Joined {
             metadata.clone(),
             bound.setup.tier,
             memory.remote_records.clone(),
-            bound.setup.bucket.clone(),
+            bound.setup.bucket.clone().map(|default| SimulatedBuckets {
+                by_url: bound.setup.other_buckets.clone(),
+                default,
+            }),
         ));
         let shares = ShareContext::new(
             metadata.clone(),

@@ -17,6 +17,7 @@ fn rules(purpose: Purpose) -> Rules {
         wait_ms_max: Some(WAIT_MS),
         retention: None,
         limits: [None; 2],
+        merge: MergeLimits::default(),
         purpose,
         is_compacted: purpose == Purpose::Copy,
         may_skip_corrupt: true,

@@ -6,10 +6,12 @@ mod health;
 mod jobs;
 mod local_copies;
 mod objects;
+mod ownership;
 mod purges;
 mod reader;
 mod repairs;
 mod restore;
+mod restored_records;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -473,7 +475,7 @@ fn retention_and_the_deletion_of_a_topic_empty_the_bucket() {
         assert_eq!(it.read().await, numbers(100..110));
         it.admin.delete_topic(TOPIC).await.unwrap();
         sleep(20 * SECOND).await;
-        assert_eq!(it.objects("").len(), it.objects("backup/").len());
+        assert_eq!(it.objects(""), [it.objects("backup/"), it.objects("owner")].concat());
     });
 }
 

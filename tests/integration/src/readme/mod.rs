@@ -57,6 +57,8 @@ const BROKERS_MAX: Duration = Duration::from_secs(60);
 const DEV_READY: &str = "Ctrl-C ends the broker";
 /// The port that the documents name.
 const PORT: &str = "9092";
+/// The port of a cluster that runs beside the first one.
+const SECOND_PORT: &str = "9192";
 
 #[derive(Debug)]
 struct Block {
@@ -158,6 +160,10 @@ struct Reader {
     nodes: usize,
     /// The address of the first broker, in place of the port that the documents name.
     address: SocketAddr,
+    /// As `address`, for a second cluster.
+    second_address: SocketAddr,
+    /// The first cluster, once a second one runs.
+    first_brokers: Option<(String, Child)>,
     /// The first terminal: the command that runs the brokers.
     brokers: Option<(String, Child)>,
     /// The commands that have read whole topics from these brokers, with their output.
@@ -174,7 +180,15 @@ impl Reader {
         fs::create_dir(&programs).unwrap();
         std::os::unix::fs::symlink(binary(), programs.join("varve")).unwrap();
         let address = free_range(nodes);
-        let mut reader = Reader { folder, nodes, address, brokers: None, reads: Vec::new() };
+        let mut reader = Reader {
+            folder,
+            nodes,
+            address,
+            second_address: address,
+            first_brokers: None,
+            brokers: None,
+            reads: Vec::new(),
+        };
         for Block { language, text } in blocks(document) {
             match language {
                 "sh" => reader.run_shell(text),
@@ -239,7 +253,12 @@ impl Reader {
     fn command(&self, text: &str) -> String {
         let replicas = format!("-r {}", self.nodes);
         let port = self.address.port().to_string();
-        let text = text.replace("-r 3", &replicas).replace(PORT, &port);
+        let second = format!(":{}", self.second_address.port());
+        let text = text.replace("-r 3", &replicas);
+        let text = match text.contains(SECOND_PORT) {
+            true => text.replace(&format!(":{SECOND_PORT}"), &second),
+            false => text.replace(PORT, &port),
+        };
         peers::run_ok(&mut self.shell(&text), b"", COMMAND_MAX)
     }
 
@@ -259,16 +278,22 @@ impl Reader {
     /// Runs a command in the first terminal, in place of the one before, until its brokers are ready. The same
     /// command as before must find all records again.
     fn start_brokers(&mut self, command: &str) {
+        let is_second = command.contains(SECOND_PORT);
+        if is_second {
+            self.first_brokers = self.brokers.take();
+            self.second_address = free_range(self.nodes);
+        }
         let before = self.end_brokers();
         let is_dev = command.starts_with("varve dev");
-        let mut text = format!("exec {command}");
-        if is_dev {
+        let second_port = self.second_address.port().to_string();
+        let mut text = format!("exec {}", command.replace(SECOND_PORT, &second_port));
+        if is_dev && !is_second {
             write!(text, " --port {}", self.address.port()).unwrap();
         }
         if is_dev && self.nodes != 3 {
             write!(text, " --nodes {}", self.nodes).unwrap();
         }
-        let log = self.folder.path().join("brokers.log");
+        let log = self.folder.path().join(if is_second { "second.log" } else { "brokers.log" });
         let output = fs::File::create(&log).unwrap();
         let errors = output.try_clone().unwrap();
         let mut child = self.shell(&text);
@@ -316,7 +341,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        if let Some((_, child)) = &mut self.brokers {
+        for (_, child) in self.brokers.iter_mut().chain(&mut self.first_brokers) {
             // The brokers of `varve dev` end with it.
             let _ = child.kill();
             let _ = child.wait();

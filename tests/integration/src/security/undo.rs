@@ -1,12 +1,13 @@
 //! An undo needs the rights of its operation, and gives nobody records that they could not read.
 
 use varve_client::history::OperationId;
-use varve_client::{CommittedOffset, TopicPartition};
+use varve_client::{CommittedOffset, TopicPartition, Undo};
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::PATIENCE;
 use varve_protocol::ErrorCode;
 use varve_protocol::acl::{Acl, AclFilter, Operation, Resource};
-use varve_protocol::messages::{DescribeEventsRequest, UndoOperationRequest};
+use varve_protocol::messages::purge::PurgeScope;
+use varve_protocol::messages::{DescribeEventsRequest, PurgeRequest, UndoOperationRequest};
 
 use super::tenant::Tenant;
 
@@ -56,6 +57,28 @@ fn an_undo_needs_the_rights_of_its_operation() {
     wait_for("the audit log", PATIENCE, || {
         tenant.read("data/audit/changes.log").contains("payroll: deleted").then_some(())
     });
+}
+
+#[test]
+fn the_new_owner_of_a_name_gets_no_former_topic_unless_an_administrator_confirms_it() {
+    let mut tenant = Tenant::start(&[]);
+    tenant.admin.create_topic("payroll", 1, &[]).unwrap();
+    let id = delete(&mut tenant, "payroll");
+    tenant.allow(Operation::All, Resource::topic("payroll"));
+
+    let purge =
+        |scope| tenant.ann().call(0, &PurgeRequest { scope, ..Default::default() }).unwrap();
+    let by_id = purge(PurgeScope::Operation { id });
+    assert_eq!(ErrorCode::from_code(by_id.error_code), ErrorCode::TopicAuthorizationFailed);
+    let by_name = purge(PurgeScope::Topic { name: "payroll".to_owned() });
+    assert_eq!((by_name.dropped.len(), by_name.remains.spared_count), (0, 1));
+
+    let undo = |undo: Undo| tenant.administer(async |admin| admin.undo(&undo).await);
+    let error = undo(Undo::of(id)).unwrap_err().to_string();
+    assert!(error.contains("User:ann would gain access"), "{error}");
+    let readers = undo(Undo::of(id).validate_only(true)).unwrap().new_readers;
+    assert_eq!(readers, ["User:ann"]);
+    assert!(!undo(Undo::of(id).accept_readers(readers)).unwrap().was_undone);
 }
 
 #[test]

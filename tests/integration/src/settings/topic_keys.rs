@@ -81,6 +81,12 @@ static EFFECTS: &[TopicEffect] = &[
         ("kept", "deleted"),
     ),
     effect(&[], ("retention.ms", "60000"), old_record, ("kept", "deleted")),
+    effect(
+        &[("retention.ms", "60000")],
+        ("retention.paused", "true"),
+        old_record,
+        ("deleted", "kept"),
+    ),
     effect(&[], ("segment.bytes", "1048576"), large_segments, ("one", "several")),
     effect(
         &[("index.interval.bytes", "0")],

@@ -1,5 +1,7 @@
 //! Runs the clients of features. They are tasks, and share the cluster and its faults with all other clients.
 
+use std::sync::Arc;
+
 use varve_metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_test::SimBucket;
@@ -8,7 +10,7 @@ use varve_test::erasure;
 use varve_test::invariants::{CheckResult, violated};
 use varve_test::simulation::Random;
 
-use super::link::Run;
+use super::link::{NewCluster, Run};
 use super::mirrors::SiteHandle;
 use super::{Event, RunOptions, World, access, groups, mirrors, recreation, stuck, tiering, undo};
 use crate::profile::Profile;
@@ -104,8 +106,8 @@ impl World {
         }
         self.features.grant.iter().try_for_each(Run::result)?;
         for feature in std::mem::take(&mut self.features.running) {
-            if let Some((bucket, reply)) = feature.run.take_cluster_request() {
-                drop(reply.send(self.start_restored_cluster(bucket)));
+            if let Some((cluster, reply)) = feature.run.take_cluster_request() {
+                drop(reply.send(self.start_restored_cluster(cluster)));
             }
             if !feature.is_excused {
                 feature.run.result()?;
@@ -264,10 +266,17 @@ impl World {
         self.features.running.push(Feature { run, branch, topics, is_excused: false });
     }
 
-    fn start_restored_cluster(&mut self, bucket: SimBucket) -> Run {
+    fn start_restored_cluster(&mut self, NewCluster { bucket, source }: NewCluster) -> Run {
         self.coverage.hit(Branch::BackupRestored);
         let seed = self.random.draw();
         let mut restored = self.new_secondary(seed, Profile::for_restore(seed), bucket.share());
+        for machine in &mut restored.machines {
+            let source = source.clone().map(|source| Arc::new(source) as _);
+            machine
+                .setup
+                .other_buckets
+                .extend(source.map(|source| (tiering::URL.to_owned(), source)));
+        }
         let run = Run::new(&restored.cluster);
         restored.features.guests = Some(run.clone());
         self.restored = Some(Box::new(restored));

@@ -46,7 +46,7 @@ struct RunState {
     tasks: Vec<AbortHandle>,
     /// The markers of complete purges, until the world has searched for them.
     erased: Vec<String>,
-    cluster_request: Option<(SimBucket, oneshot::Sender<Run>)>,
+    cluster_request: Option<(NewCluster, oneshot::Sender<Run>)>,
 }
 
 impl Run {
@@ -127,13 +127,13 @@ impl Run {
     }
 
     /// Starts an empty cluster with faults of its own.
-    pub(super) async fn start_cluster(&self, bucket: SimBucket) -> Self {
+    pub(super) async fn start_cluster(&self, cluster: NewCluster) -> Self {
         let (reply, started) = oneshot::channel();
-        self.state.lock().cluster_request = Some((bucket, reply));
+        self.state.lock().cluster_request = Some((cluster, reply));
         started.await.expect("the world outlives its clients")
     }
 
-    pub(super) fn take_cluster_request(&self) -> Option<(SimBucket, oneshot::Sender<Self>)> {
+    pub(super) fn take_cluster_request(&self) -> Option<(NewCluster, oneshot::Sender<Self>)> {
         self.state.lock().cluster_request.take()
     }
 
@@ -273,4 +273,12 @@ pub(super) fn for_any_clock(name: &str, partitions: i32) -> NewTopic {
         .partitions(partitions)
         .replication_factor(3)
         .config("message.timestamp.after.max.ms", i64::MAX.to_string())
+}
+
+/// A cluster that restores a backup.
+#[derive(Debug)]
+pub(super) struct NewCluster {
+    pub(super) bucket: SimBucket,
+    /// The bucket with the backup, if that is another one.
+    pub(super) source: Option<SimBucket>,
 }

@@ -20,7 +20,7 @@ use self::records::{Ledger, give_up_corrupt_records};
 use self::restore::{Commits, History};
 use self::table::Table;
 use self::topics::{BOUNDED, GONE, RESULTS, RETENTION_BYTES, SINGLE, TABLE, UNCLEAN};
-pub(super) use self::topics::{HEALTHY, KEPT, configure};
+pub(super) use self::topics::{HEALTHY, KEPT, URL, configure};
 use super::link::{Link, Run, SECOND};
 
 /// The topics that survive a damaged disk, and those that need not.

@@ -192,6 +192,12 @@ pub(super) fn reverse(
     Ok(())
 }
 
+/// The beginning of each name that a resync gives to a topic with this name.
+#[must_use]
+pub fn diverged_prefix(name: &str) -> String {
+    format!("{}.diverged-", &name[..name.floor_char_boundary(NAME_PREFIX_BYTES_MAX)])
+}
+
 /// Renames the topic that has the name of the new mirror, and creates that. A truncation could undo
 /// neither its compaction nor its uploads.
 pub(super) fn resync(
@@ -201,8 +207,7 @@ pub(super) fn resync(
     partitions: &[MirrorStart],
 ) -> Result<(), MirrorError> {
     let old = planning.image.topic(&source.topic).cloned().expect("the caller has found it");
-    let prefix = &old.name[..old.name.len().min(NAME_PREFIX_BYTES_MAX)];
-    let name = format!("{prefix}.diverged-{}", planning.image.history().next_id());
+    let name = format!("{}{}", diverged_prefix(&old.name), planning.image.history().next_id());
     check_new_name(planning.image, &name)?;
     if let Some(reader) = planning.image.security().unauthorized_reader(&name, &old.name) {
         return Err(MirrorError::NewReader { reader, name });

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use varve_jobs::tiering::check_bucket;
+use varve_metadata::TopicImage;
 use varve_protocol::acl::{Operation, Resource};
-use varve_protocol::messages::describe_tiering::LocalReplica;
+use varve_protocol::messages::describe_tiering::{LocalReplica, UnreadableLog};
 use varve_protocol::messages::{DescribeTieringRequest, DescribeTieringResponse};
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_replication::BucketRequest;
@@ -26,7 +27,12 @@ impl Handler for DescribeTieringRequest {
         let name = self
             .topic
             .filter(|name| context.gate.shows(Operation::Describe, Resource::topic(name)));
-        let topic = name.and_then(|name| image.topic(&name)).filter(|topic| {
+        let topic = name.and_then(|name| image.topic(&name));
+        let unreadable = match topic {
+            Some(topic) => unreadable_logs(broker, topic).await,
+            None => Vec::new(),
+        };
+        let topic = topic.filter(|topic| {
             topic.is_tiered()
                 || image.is_backed_up(topic, broker.metadata.fixed())
                 || topic.partitions.iter().any(|partition| partition.remote.has_records())
@@ -54,10 +60,26 @@ impl Handler for DescribeTieringRequest {
         DescribeTieringResponse {
             url,
             test_failure,
+            unreadable,
             failures,
             partitions,
             replicas,
             ..Default::default()
         }
     }
+}
+
+/// What a replica cannot read is no loss while the bucket serves it.
+async fn unreadable_logs(broker: &Broker, topic: &TopicImage) -> Vec<UnreadableLog> {
+    let mut logs = Vec::new();
+    for name in topic.topic_id_partitions() {
+        let Some(handle) = broker.partitions.get(&name) else { continue };
+        let served = handle.remote().log.served();
+        let lost = served.lost();
+        let in_bucket = (!lost.is_empty() && lost.start < handle.log_start()).then_some(lost.start);
+        let on_disk = handle.first_unreadable().await.filter(|offset| !served.contains(*offset));
+        let offset = in_bucket.or(on_disk);
+        logs.extend(offset.map(|offset| UnreadableLog { partition: name.partition.0, offset }));
+    }
+    logs
 }

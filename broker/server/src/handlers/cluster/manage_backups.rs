@@ -6,8 +6,9 @@ use std::time::Duration;
 use varve_controller::{ChangeError, RequestUploads, check_restore, select_topic};
 use varve_jobs::remote::Tier;
 use varve_jobs::tiering::{
-    BackupError, RestoreOptions, TopicOrder, accept_empty_bucket, back_up_now, check_topic,
-    check_usable, find_topic, list_backups, reclaim_bucket, restore, restore_topic, verify,
+    BackupError, RestoreOptions, TopicOrder, accept_empty_bucket, back_up_now, check_destination,
+    check_topic, check_usable, find_topic, list_backups, reclaim_bucket, restore, restore_topic,
+    verify,
 };
 use varve_metadata::topic_config::{
     REMOTE_BACKUP_INTERVAL, REMOTE_COPY_DISABLE, REMOTE_UPLOAD_INTERVAL, REMOTE_URL, broker_config,
@@ -16,7 +17,8 @@ use varve_metadata::{BrokerIntent, MetadataImage, PartitionImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_events::{AdminEvent, Subject};
 use varve_protocol::messages::manage_backups::{
-    BackupDescription, BackupTopic, CutStatus, PendingPartition, action,
+    BackupDescription, BackupTopic, CutStatus, PendingPartition, UnverifiedLog,
+    VERIFIED_PARTITIONS_MAX, VerifiedLog, action,
 };
 use varve_protocol::messages::{ManageBackupsRequest, ManageBackupsResponse};
 use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition};
@@ -30,6 +32,8 @@ use crate::handlers::{HandledBy, Handler, RequestContext};
 
 /// Below the timeouts of clients, and of forwarded requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a request waits for a restore before it returns its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The partitions that a response names as the cause of a late cut.
 const PENDING_MAX: usize = 20;
 
@@ -67,25 +71,19 @@ async fn perform(
         .filter(|_| !writes)
         .or_else(|| broker.remote.url())
         .ok_or(BackupError::NoBucket)?;
-    let definition = broker_config(REMOTE_URL).expect("it is a setting");
-    let url =
-        definition.normalise(&url).map_err(|error| BackupError::Refused(error.to_string()))?;
+    let url = normal_url(&url)?;
     if writes {
         check_usable(&broker.jobs.tiering).await?;
     }
     let image = broker.metadata.committed();
 
-    let open = || {
-        broker
-            .remote
-            .open_again(&url)
-            .map_err(|error| BackupError::Refused(format!("cannot use the URL: {error}")))
-    };
+    let open = || open_bucket(broker, &url);
     let order = || TopicOrder {
         url: url.clone(),
         number: request.number,
         topic: request.topic.clone(),
         new_name: request.new_name.clone(),
+        accepted_readers: request.accepted_readers.clone(),
     };
     let backup = match request.action {
         action::CUT => {
@@ -105,15 +103,15 @@ async fn perform(
                 number => number,
             };
             let (mut backup, source) = describe(broker, caller, &tier, number).await?;
-            check_topic(&broker.metadata, &source, &order()).await?;
+            backup.new_readers = check_topic(&broker.metadata, &source, &order()).await?;
             let topic = find_topic(&broker.metadata, &source, &order())?;
             backup.topics = vec![restorable_topic(broker, &source, &topic)];
             backup
         }
         action::RESTORE_TOPIC if request.number > 0 => {
             check_usable(&broker.jobs.tiering).await?;
-            restore_topic(&broker.jobs.tiering, &acting, open()?, order()).await?;
-            describe_image(broker, &broker.metadata.committed())
+            let restoring = restore_topic(&broker.jobs.tiering, &acting, open()?, order());
+            return wait_for_restore(broker, &request, restoring).await;
         }
         action::PREVIEW => describe_image(broker, &image),
         action::UPLOAD => {
@@ -140,20 +138,27 @@ async fn perform(
             }
             describe_image(broker, &broker.metadata.committed())
         }
-        action::DESCRIBE => describe(broker, caller, &*open()?, request.number).await?.0,
-        action::CHECK_RESTORE => {
-            let (backup, source) = describe(broker, caller, &*open()?, request.number).await?;
-            check_restore(&image, &source)?;
-            if caller.is_locked_out_by(&source) {
-                return Err(BackupError::LocksOut);
+        action::DESCRIBE => {
+            let (mut backup, source) = describe(broker, caller, &*open()?, request.number).await?;
+            if request.includes_hidden {
+                let stored = source.stored_topics();
+                backup.topics =
+                    stored.map(|topic| describe_topic(broker, &source, topic)).collect();
             }
             backup
         }
-        action::RESTORE if request.number > 0 => {
-            let order =
-                RestoreOptions { number: request.number, ignores_damage: request.ignores_damage };
-            restore(&broker.jobs.tiering, &acting, open()?, order).await?;
-            describe_image(broker, &broker.metadata.committed())
+        action::CHECK_RESTORE | action::CHECK_COPY => {
+            let destination = open_destination(broker, &request, &url)?;
+            plan_restore(broker, caller, &*open()?, request.number, destination).await?
+        }
+        action::RESTORE | action::RESTORE_COPY if request.number > 0 => {
+            let order = RestoreOptions {
+                number: request.number,
+                ignores_damage: request.ignores_damage,
+                destination: open_destination(broker, &request, &url)?,
+            };
+            let restoring = restore(&broker.jobs.tiering, &acting, open()?, order);
+            return wait_for_restore(broker, &request, restoring).await;
         }
         action::LIST | action::VERIFY | action::PUT_BACK => {
             let _turn = broker.remote.inspections.acquire(&caller.owner()).await;
@@ -179,6 +184,84 @@ async fn perform(
     })
 }
 
+fn normal_url(url: &str) -> Result<String, BackupError> {
+    let definition = broker_config(REMOTE_URL).expect("it is a setting");
+    definition.normalise(url).map_err(|error| BackupError::Refused(error.to_string()))
+}
+
+fn open_bucket(broker: &Broker, url: &str) -> Result<Arc<Tier>, BackupError> {
+    let opened = broker.remote.open_again(url);
+    opened.map_err(|error| BackupError::Refused(format!("cannot use the URL: {error}")))
+}
+
+/// `None` for a restore that takes over the bucket `source`.
+fn open_destination(
+    broker: &Broker,
+    request: &ManageBackupsRequest,
+    source: &str,
+) -> Result<Option<Arc<Tier>>, BackupError> {
+    if ![action::CHECK_COPY, action::RESTORE_COPY].contains(&request.action) {
+        return Ok(None);
+    }
+    let url = normal_url(&request.destination)?;
+    if format!("{url}/").starts_with(&format!("{}/", source.trim_end_matches('/'))) {
+        let message =
+            "the destination is inside the bucket of the backup; name another prefix with --to";
+        return Err(BackupError::Refused(message.to_owned()));
+    }
+    open_bucket(broker, &url).map(Some)
+}
+
+async fn plan_restore(
+    broker: &Broker,
+    caller: &Caller,
+    tier: &Tier,
+    number: u64,
+    destination: Option<Arc<Tier>>,
+) -> Result<BackupDescription, BackupError> {
+    let own = broker.metadata.committed();
+    let (mut backup, source) = describe(broker, caller, tier, number).await?;
+    check_restore(&own, &source)?;
+    if caller.is_locked_out_by(&source) {
+        return Err(BackupError::LocksOut);
+    }
+    if let Some(destination) = destination {
+        let store = Arc::clone(&destination.store);
+        destination.run(async move { check_destination(&store, own.cluster_id()).await }).await?;
+    }
+    backup.administrators = source.security().administrators().map(str::to_owned).collect();
+    if backup.number < backup.newest_number {
+        let store = Arc::clone(&tier.store);
+        let newest = backup.newest_number;
+        // Its damage may be the reason for an older backup.
+        if let Some((_, later)) = tier.run(async move { store.intact_backup(newest).await }).await?
+        {
+            backup.revoked_rights = source.security().revoked_in(later.security());
+        }
+    }
+    Ok(backup)
+}
+
+/// The restore continues without its request.
+async fn wait_for_restore(
+    broker: &Broker,
+    request: &ManageBackupsRequest,
+    restoring: impl Future<Output = Result<(), BackupError>>,
+) -> Result<ManageBackupsResponse, BackupError> {
+    let patience = if request.reports_progress { PROGRESS_INTERVAL } else { RESPONSE_TIMEOUT };
+    match tokio::time::timeout(patience, restoring).await {
+        Ok(restored) => restored?,
+        Err(_) if request.reports_progress => {
+            let progress = broker.jobs.tiering.restore_progress();
+            return Ok(ManageBackupsResponse { progress, ..Default::default() });
+        }
+        Err(_) => return Err(BackupError::TimedOut),
+    }
+    let url = broker.remote.url().unwrap_or_default();
+    let backup = BackupDescription { url, ..describe_image(broker, &broker.metadata.committed()) };
+    Ok(ManageBackupsResponse { backup, ..Default::default() })
+}
+
 fn put_back_event(image: &MetadataImage, request: &ManageBackupsRequest) -> Option<AdminEvent> {
     let topic = image.stored_topic(request.topic_id)?.name.to_string();
     let subject = Subject::Partition { topic, index: request.partition };
@@ -197,7 +280,20 @@ async fn inspect(
     };
     let at = RemotePartition { name, leader_epoch: LeaderEpoch(-1), log: request.log };
     match request.action {
-        action::VERIFY => verify(&broker.jobs.tiering, &tier, at).await,
+        action::VERIFY => {
+            let ManageBackupsRequest { topic_id, partition, log, further, .. } = request;
+            let logs = std::iter::once(UnverifiedLog { topic_id, partition, log }).chain(further);
+            let logs = logs.take(VERIFIED_PARTITIONS_MAX).collect();
+            let mut further = verify(&broker.jobs.tiering, &tier, logs).await?;
+            let VerifiedLog { next_offset, verified_bytes, damage } = further.remove(0);
+            Ok(ManageBackupsResponse {
+                next_offset,
+                verified_bytes,
+                damage,
+                further,
+                ..Default::default()
+            })
+        }
         action::PUT_BACK => {
             let own = broker.remote.url().ok_or(BackupError::NoBucket)?;
             let own = broker.remote.open_again(&own).map_err(BackupError::Refused)?;
@@ -305,6 +401,7 @@ fn describe_topic(broker: &Broker, image: &MetadataImage, topic: &TopicImage) ->
         is_internal: topic.is_internal,
         is_tiered: topic.is_tiered(),
         is_backed_up: image.is_backed_up(topic, broker.metadata.fixed()),
+        is_retention_paused: topic.is_retention_paused(),
         is_upload_disabled: values.boolean(REMOTE_COPY_DISABLE),
         replication_factor: i16::try_from(topic.replication_factor()).unwrap_or(i16::MAX),
         partitions: topic.partitions.iter().map(|partition| partition.remote).collect(),

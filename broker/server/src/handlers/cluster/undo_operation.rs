@@ -1,5 +1,6 @@
 //! UndoOperation (varve's own API): takes back an operation in the history.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::handlers::restore_offsets;
@@ -28,7 +29,7 @@ impl Handler for UndoOperationRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         match context.remotely(undo(broker, context, self)).await {
-            Ok(was_undone) => UndoOperationResponse { was_undone, ..Default::default() },
+            Ok(response) => response,
             Err(Denial { code, message }) => {
                 context.note_error(code);
                 UndoOperationResponse {
@@ -45,13 +46,22 @@ async fn undo(
     broker: &Broker,
     context: &RequestContext,
     request: UndoOperationRequest,
-) -> Result<bool, Denial> {
+) -> Result<UndoOperationResponse, Denial> {
     let rejected =
         |error: UndoError| Denial { code: error.code(), message: Some(error.to_string()) };
     let image = broker.metadata.committed();
     let operation = find_operation(broker, &context.gate, &image, request.id)?;
     check_rights(&context.gate, &image, operation, &request)?;
-    let UndoOperationRequest { id, topic_name, replaces_topic, validate_only } = request;
+    let new_readers = new_readers(&context.gate, &image, operation, &request);
+    let UndoOperationRequest { id, topic_name, replaces_topic, validate_only, accepted_readers } =
+        request;
+    let accepted = BTreeSet::from_iter(accepted_readers);
+    if let Some(reader) = new_readers.difference(&accepted).next().filter(|_| !validate_only) {
+        let message = format!(
+            "{reader} would gain access to the records; change the ACLs, or confirm that with varve undo {id}"
+        );
+        return Err(Denial { code: ErrorCode::PolicyViolation, message: Some(message) });
+    }
     let change = UndoOperation { id, topic_name, replaces_topic, validate_only };
     let submit = |change: UndoOperation| async move {
         let undone = context.metadata(broker).submit(change).await;
@@ -63,7 +73,45 @@ async fn undo(
             restore_offsets(broker, context, id, changes, validate_only).await?;
         }
     }
-    submit(change).await
+    let was_undone = submit(change).await?;
+    let new_readers = Vec::from_iter(new_readers);
+    Ok(UndoOperationResponse { was_undone, new_readers, ..Default::default() })
+}
+
+/// The topics whose records an undo brings back.
+fn returning_topics<'a>(
+    image: &'a MetadataImage,
+    operation: &'a AdminOperation,
+) -> impl Iterator<Item = &'a Arc<TopicImage>> {
+    let is_deletion = matches!(operation.action, Action::DeleteTopic { .. } | Action::Trim { .. });
+    image.topics_of(&operation.action).filter(move |topic| {
+        operation.is_kept() && (is_deletion || topic.former_retention(operation.id).is_some())
+    })
+}
+
+/// Who may read the returning records, but could not before the operation. A user who may not list ACLs learns only
+/// that there are some.
+fn new_readers(
+    gate: &Gate,
+    image: &MetadataImage,
+    operation: &AdminOperation,
+    request: &UndoOperationRequest,
+) -> BTreeSet<String> {
+    let mut readers = BTreeSet::new();
+    for topic in returning_topics(image, operation) {
+        let former_name = operation.action.topic_name().unwrap_or(&topic.name);
+        let name = request.topic_name.as_deref().unwrap_or(&topic.name);
+        if name == former_name && !image.history().has_new_readers(operation.id, name) {
+            continue;
+        }
+        let former = image.rights_at(operation.id, former_name);
+        let found = image.security().new_readers(name, &former, former_name);
+        match gate.allows(Describe, Resource::CLUSTER) {
+            true => readers.extend(found),
+            false => readers.extend(found.first().map(|_| format!("a reader of {name}"))),
+        }
+    }
+    readers
 }
 
 /// A user learns nothing about an operation that its history does not list.
@@ -172,14 +220,10 @@ fn check_rights(
             .iter()
             .try_for_each(|change| on_value(gate, &change.name, change.old.as_deref()))?;
     }
-    let is_deletion = matches!(operation.action, Action::DeleteTopic { .. } | Action::Trim { .. });
     let was_renamed =
         |topic: &TopicImage| operation.action.topic_name().is_some_and(|name| name != &*topic.name);
-    let mut topics = image.topics_of(&operation.action);
-    let exposed = topics.find(|topic| {
-        (is_deletion || topic.former_retention(operation.id).is_some())
-            && operation.is_kept()
-            && (was_renamed(topic) || image.history().has_new_readers(operation.id, &topic.name))
+    let exposed = returning_topics(image, operation).find(|topic| {
+        was_renamed(topic) || image.history().has_new_readers(operation.id, &topic.name)
     });
     let Some(exposed) = exposed else { return Ok(()) };
     gate.check(Alter, Resource::CLUSTER).map_err(|denial| Denial {

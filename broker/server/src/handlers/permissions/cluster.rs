@@ -29,7 +29,6 @@ whole_requests! {
     DescribeUserScramCredentialsRequest: "Describe Cluster", Describe, |_| Resource::CLUSTER, error_message;
     DescribeClientQuotasRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     ListConfigResourcesRequest: "DescribeConfigs Cluster", DescribeConfigs, |_| Resource::CLUSTER;
-    DescribeTieringRequest: "DescribeConfigs Cluster. Lists those with Describe Topic", DescribeConfigs, |_| Resource::CLUSTER, error_message;
     DescribeMirrorsRequest: "Describe Cluster. Lists those with Describe Topic or Describe Group, and the failures of sources with Alter Cluster", Describe, |_| Resource::CLUSTER, error_message;
     ManageMirrorsRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
     UpdateFeaturesRequest: "Alter Cluster", Alter, |_| Resource::CLUSTER, error_message;
@@ -107,6 +106,30 @@ config_requests! {
         AlterConfigs, responses: incremental_alter_configs::AlterConfigsResourceResponse, configs;
 }
 
+impl Permissions for DescribeTieringRequest {
+    const NEEDS: &'static str = "DescribeConfigs Cluster. Lists those with Describe Topic. For only the unreadable partitions of a topic: Describe Topic";
+
+    fn authorize(&mut self, context: &RequestContext) -> Verdict<Self::Response> {
+        let deny = |error_code, error_message| Self::Response {
+            error_code,
+            error_message,
+            ..Default::default()
+        };
+        let gate = &context.gate;
+        let is_visible = |topic: &String| gate.shows(Describe, Resource::topic(topic));
+        if self.tests_bucket
+            || gate.allows(DescribeConfigs, Resource::CLUSTER)
+            || !self.topic.as_ref().is_some_and(is_visible)
+        {
+            return Verdict::of(on_cluster(context, DescribeConfigs), deny);
+        }
+        Verdict::Allowed.filtered(gate, |response: &mut Self::Response, _| {
+            let unreadable = std::mem::take(&mut response.unreadable);
+            *response = Self::Response { unreadable, ..Default::default() };
+        })
+    }
+}
+
 impl Permissions for UndoOperationRequest {
     const NEEDS: &'static str = "Those of the operation: Delete Topic, AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster or Alter Cluster; for offsets, Read Group or Delete Group, and Read Topic. The history must list it: Describe Topic, Describe Group, Describe Cluster, DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, as for DescribeEvents. For another name: Read Topic on the old one, and Write Topic and Create Topic (or Create Cluster) on the new one. If users may have gained the right to read the records since: Alter Cluster";
 
@@ -117,7 +140,7 @@ impl Permissions for UndoOperationRequest {
 }
 
 impl Permissions for PurgeRequest {
-    const NEEDS: &'static str = "For a topic: Delete Topic. Otherwise those of each operation: Delete Topic, AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster or Alter Cluster; for offsets, Read Group or Delete Group, and Read Topic. For one operation, the history must list it: Describe Topic, Describe Group, Describe Cluster, DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, as for DescribeEvents";
+    const NEEDS: &'static str = "For a topic: Delete Topic. For a deleted topic, the user must have had the right before; for one that only backups have: Alter Cluster. Otherwise those of each operation: Delete Topic, AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster or Alter Cluster; for offsets, Read Group or Delete Group, and Read Topic. For one operation, the history must list it: Describe Topic, Describe Group, Describe Cluster, DescribeConfigs Topic, DescribeConfigs Group or DescribeConfigs Cluster, as for DescribeEvents";
 
     /// The handler finds the operations, and then checks.
     fn authorize(&mut self, _: &RequestContext) -> Verdict<Self::Response> {

@@ -400,7 +400,7 @@ fn a_restored_topic_gets_no_new_reader() {
         let acl = Acl::allow("User:eve", Operation::Read, Resource::topic("public"));
         it.admin.create_acls(&[acl]).await.unwrap();
         let error = it.restore_topic(number, "public").await.unwrap_err();
-        assert!(error.contains("User:eve may read public, but not orders"), "{error}");
+        assert!(error.contains("User:eve may read public, but could not read orders"), "{error}");
         it.restore_topic(number, "private").await.unwrap();
     });
 }

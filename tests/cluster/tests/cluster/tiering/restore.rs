@@ -228,6 +228,7 @@ fn an_older_backup_brings_a_deleted_topic_back_and_ends_the_former_cluster() {
         old.back_up().await;
         let new = Scene::start(builder().seed(2).bucket(old.cluster.bucket().clone())).await;
         assert!(new.restore(Some(number + 9), false).await.unwrap_err().contains("does not exist"));
+        old.cluster.bucket().lose_renewals();
         new.restore(Some(number), false).await.unwrap();
         for _ in 0..9 {
             new.back_up().await;
@@ -903,7 +904,11 @@ fn a_transaction_keeps_its_outcome_if_its_marker_is_skipped() {
             first.send(record(1).key("1")).await.unwrap();
             // It keeps the marker of the first transaction out of the first segment.
             let blocking = other.begin().await.unwrap();
-            blocking.send(record(2).key("2")).await.unwrap();
+            // Its segment is too large for a merge.
+            blocking
+                .send(ProducerRecord::new(TOPIC, format!("{:<1000}", 2)).key("2"))
+                .await
+                .unwrap();
             end(first, commits).await;
             sleep(SECOND).await;
             old.admin.back_up(5 * SECOND).await.unwrap_err();

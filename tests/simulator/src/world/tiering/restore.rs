@@ -5,8 +5,11 @@
 //! - A group resumes at an offset that it has committed, and never beyond the end.
 //! - After `backup now`, the backup has every record and offset that was acknowledged before.
 //! - The new cluster deletes no object of its own, while the former one may still run.
+//! - It takes the bucket over only after the mark of the former one has stood still. With a bucket of its own, it
+//!   needs no right to write to that one.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +18,9 @@ use tokio::time::{sleep, timeout};
 use varve_client::backups::BackupDescription;
 use varve_client::{
     Admin, BackupSource, Client, CommitPolicy, CommittedOffset, ConfigResource, ErrorCode,
-    IsolationLevel, OffsetReset, ProducerRecord, TopicPartition,
+    IsolationLevel, OffsetReset, ProducerRecord, RestoreOptions, TopicPartition,
 };
+use varve_test::SimBucket;
 use varve_test::invariants::{CheckResult, Violation};
 use varve_test::simulation::Random;
 
@@ -24,11 +28,13 @@ use super::bucket::Inspector;
 use super::pipeline::Pipeline;
 use super::records::{Ledger, give_up_corrupt_records};
 use super::table::{Rows, Table};
-use super::topics::{BOUNDED, KEPT, TABLE};
-use crate::world::link::{Link, Run, SECOND};
+use super::topics::{BOUNDED, KEPT, LIMITS, TABLE};
+use crate::world::link::{Link, NewCluster, Run, SECOND};
 
 const GROUP: &str = "readers";
 const PATIENCE: Duration = Duration::from_secs(120);
+/// For so long, the former cluster renews its mark while the new one tries to take its bucket.
+const CONTESTED_TIME: Duration = Duration::from_secs(6);
 const PROMISE: &str = "a backup restores as promised";
 
 /// The offsets that a group has committed for the first partition of [`KEPT`], and whether that was confirmed. Held for
@@ -104,8 +110,33 @@ pub(super) async fn run(
         }
     })
     .await?;
-    let new = old.start_cluster(bucket).await;
-    let backup = within("a restore ends", restore(&new, !is_destroyed, random)).await?;
+    let is_copied = random.one_in(2);
+    let destination = is_copied.then(|| "s3://destination".to_owned());
+    let options = RestoreOptions { destination, ..RestoreOptions::default() };
+    let new = old.start_cluster(match is_copied {
+        true => {
+            NewCluster { bucket: SimBucket::new(random.draw()), source: Some(bucket.read_only()) }
+        }
+        false => NewCluster { bucket: bucket.clone(), source: None },
+    });
+    let new = new.await;
+    bucket.watch_renewals();
+    let restoring = within("a restore ends", restore(&new, &options, !is_destroyed, random));
+    let backup = tokio::select! {
+        biased;
+        restored = restoring => restored?,
+        never = abandon(&bucket) => match never {},
+    };
+    let silence = bucket.longest_silence();
+    old.check(
+        is_copied || silence >= LIMITS.mark_stillness(),
+        "a restore never harms a running cluster",
+        || {
+            format!(
+                "the bucket was taken over, although its mark has stood still for only {silence:?}"
+            )
+        },
+    );
     new.wait_for_end_of_faults().await;
     let client = new.client().await;
     old.heal_clients();
@@ -176,6 +207,12 @@ pub(super) async fn run(
     old.result().and(new.result())
 }
 
+async fn abandon(bucket: &SimBucket) -> Infallible {
+    sleep(CONTESTED_TIME).await;
+    bucket.lose_renewals();
+    std::future::pending().await
+}
+
 pub(super) async fn within<T>(
     invariant: &'static str,
     task: impl Future<Output = T>,
@@ -186,7 +223,12 @@ pub(super) async fn within<T>(
 }
 
 /// As an operator who repeats the command. Returns the backup that the cluster has restored.
-async fn restore(new: &Run, takes_any: bool, random: &mut Random) -> BackupDescription {
+async fn restore(
+    new: &Run,
+    options: &RestoreOptions,
+    takes_any: bool,
+    random: &mut Random,
+) -> BackupDescription {
     let mut plans = BTreeMap::new();
     loop {
         let restored = new.cluster.newest_image().map(|it| it.bucket().restored_from);
@@ -204,7 +246,7 @@ async fn restore(new: &Run, takes_any: bool, random: &mut Random) -> BackupDescr
             continue;
         };
         plans.insert(plan.number, plan.clone());
-        if let Err(error) = admin.restore(&plan, false).await {
+        if let Err(error) = admin.restore_with(&plan, options, drop).await {
             tracing::warn!(%error, "failed to restore");
         }
     }

@@ -23,6 +23,8 @@ pub(super) const GONE: &str = "gone";
 pub(super) const TABLE: &str = "table";
 /// Is not tiered, so the bucket has only a backup. An application writes its results to it.
 pub(super) const RESULTS: &str = "results";
+/// Each broker has it in its file.
+pub(in crate::world) const URL: &str = "s3://simulated";
 pub(super) const LIMITS: TierLimits = TierLimits {
     segment_bytes_max: 2_048,
     block_bytes_max: 512,
@@ -34,6 +36,7 @@ pub(super) const LIMITS: TierLimits = TierLimits {
     searches_max: 4,
     request_timeout: SECOND,
     backups_kept: 3,
+    mark_interval: SECOND,
 };
 pub(in crate::world) const HEALTHY: BucketFaults = BucketFaults {
     latency: Duration::from_millis(30),
@@ -43,7 +46,7 @@ pub(in crate::world) const HEALTHY: BucketFaults = BucketFaults {
 };
 
 pub(in crate::world) fn configure(machine: &mut Machine) {
-    machine.config.remote_storage_url = Some("s3://simulated".to_owned());
+    machine.config.remote_storage_url = Some(URL.to_owned());
     machine.setup.tier = LIMITS;
     machine.setup.storage.checkpoint_interval_ms = 1_000;
 }
