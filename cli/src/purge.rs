@@ -70,11 +70,12 @@ pub(crate) async fn run(
     }
     if arguments.output.is_json() {
         print_json(&serde_json::json!({
-            "complete": state.is_complete() && !state.remains.has_versions,
+            "complete": state.is_complete() && !has_remains(&state),
             "dropped_operations": state.dropped,
             "waiting_for_brokers": state.brokers,
             "waiting_for_bucket": state.waits_for_bucket,
             "bucket_keeps_versions": state.remains.has_versions,
+            "spared_topics": state.remains.spared_count,
             "copies": state.remains.copies,
         }))?;
     } else {
@@ -84,15 +85,21 @@ pub(crate) async fn run(
     exit_for(&state)
 }
 
+/// Whether records under the purged name have stayed.
+fn has_remains(state: &PurgeState) -> bool {
+    state.remains.has_versions || state.remains.spared_count > 0
+}
+
 fn exit_for(state: &PurgeState) -> Result<(), CliError> {
     match state.is_complete() {
         false => Err(CliError::reported(EXIT_FAILED)),
-        true if state.remains.has_versions => Err(CliError::reported(EXIT_UNHEALTHY)),
+        true if has_remains(state) => Err(CliError::reported(EXIT_UNHEALTHY)),
         true => Ok(()),
     }
 }
 
-fn print_remains(PurgeRemains { copies, hidden_copy_count, spared_count, .. }: &PurgeRemains) {
+fn print_remains(remains: &PurgeRemains) {
+    let PurgeRemains { copies, hidden_copy_count, deleted_copy_count, .. } = remains;
     for copy in copies {
         print_note(&format!(
             "warning: topic {copy} is a copy, and may still have the records; varve topic delete {copy} --purge erases it"
@@ -104,10 +111,10 @@ fn print_remains(PurgeRemains { copies, hidden_copy_count, spared_count, .. }: &
             plural(*hidden_copy_count, "topic")
         ));
     }
-    if *spared_count > 0 {
+    if *deleted_copy_count > 0 {
         print_note(&format!(
-            "The purge has left out {} with this name, on which you had no rights.",
-            plural(*spared_count, "earlier topic")
+            "warning: backups may have the records in {} that a restore has made; varve purge --topic erases each by its name",
+            plural(*deleted_copy_count, "deleted topic")
         ));
     }
 }
@@ -178,11 +185,19 @@ async fn wait(admin: &Admin, mut state: PurgeState) -> Result<PurgeState, CliErr
 
 fn describe(state: &PurgeState) -> String {
     match state.is_complete() {
+        true if state.remains.spared_count > 0 => format!(
+            "The erasure is not complete: it has left out {} with this name, which your rights do not cover. An \
+             administrator can erase the rest with varve purge --topic.",
+            plural(state.remains.spared_count, "earlier topic")
+        ),
         true if state.remains.has_versions => {
             "The erasure is not complete: no broker and no backup has the records, but the bucket keeps old versions \
-             of its deleted objects. They stay until a lifecycle rule or an administrator of the store removes them; \
+             of its deleted objects. They stay until a lifecycle rule removes them, or their soft deletion ends; \
              see docs/tasks/bucket.md."
                 .to_owned()
+        }
+        true if state.remains != PurgeRemains::default() => {
+            "The erasure is complete for this topic, but its copies may still have the records.".to_owned()
         }
         true => "The erasure is complete: no broker of the cluster and no backup has the records."
             .to_owned(),

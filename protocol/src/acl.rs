@@ -185,12 +185,18 @@ impl Acl {
         }
     }
 
-    /// Whether its creation, or else its deletion, can let somebody read a topic.
+    /// Whether its creation, or else its deletion, can give somebody a right on a topic.
+    #[must_use]
+    pub fn grants_on_topic(&self, is_created: bool) -> bool {
+        self.resource_type == ResourceType::Topic
+            && (self.permission == Permission::Allow) == is_created
+    }
+
+    /// As [`Self::grants_on_topic`], for the right to read.
     #[must_use]
     pub fn grants_reading(&self, is_created: bool) -> bool {
-        self.resource_type == ResourceType::Topic
+        self.grants_on_topic(is_created)
             && matches!(self.operation, Operation::Read | Operation::All)
-            && (self.permission == Permission::Allow) == is_created
     }
 }
 

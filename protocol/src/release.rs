@@ -21,6 +21,8 @@ impl ClusterVersion {
     pub const DEAD_LETTERS: Self = Self(11);
     /// Adds the events of changes that happen outside the metadata.
     pub const ADMIN_EVENTS: Self = Self(11);
+    /// Every controller renews the mark in its bucket, and every broker knows `retention.paused`.
+    pub const SAFE_RESTORES: Self = Self(11);
     /// The highest version that this build supports.
     pub const NEWEST: Self = Self::DEAD_LETTERS;
     /// Its name among Kafka's features.

@@ -169,7 +169,7 @@ impl History {
         match &operation.action {
             Action::DeleteTopic { name, .. } => _ = self.deletions.remove(&(name.clone(), id)),
             Action::ChangeAcls { acls, are_created }
-                if acls.iter().any(|acl| acl.grants_reading(*are_created)) =>
+                if acls.iter().any(|acl| acl.grants_on_topic(*are_created)) =>
             {
                 self.unlisted_grants_after = self.unlisted_grants_after.max(id);
             }

@@ -35,9 +35,10 @@ pub enum OwnerError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "the bucket belongs to cluster {0}; give each cluster its own prefix in remote.storage.url. If this cluster has used \
+        "the bucket belongs to cluster {0}; if that was restored to replace this cluster, stop this one, because no backup \
+         gets its new records. Otherwise give each cluster its own prefix in remote.storage.url. If this cluster has used \
          the bucket before, a restore would lose its newer records: stop the other cluster, and run varve cluster \
-         backup repair. Otherwise a new cluster can restore its backups with varve cluster restore"
+         backup repair. A new cluster can restore its backups with varve cluster restore"
     )]
     OtherCluster(String),
     #[error(
@@ -505,8 +506,9 @@ impl Store {
             }
             objects => objects?,
         };
-        let names =
-            self.list(&directory_of(&at.name), 2 * objects.len() + UNEXPECTED_NAMES).await?;
+        let directory = directory_of(&at.name);
+        let expected = 2 * objects.len() + UNEXPECTED_NAMES;
+        let names = self.retry(|| self.list(&directory, expected)).await?;
         let listed = BTreeSet::from_iter(names.iter().filter_map(|name| parse_object(name)));
         let missing = objects.into_iter().filter(|(_, extent)| !listed.contains(&extent.id));
         let describe = |(kind, extent): (_, Extent)| {

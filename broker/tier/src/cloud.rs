@@ -38,11 +38,10 @@ const LOOKUP_WAIT: Duration = Duration::from_secs(3);
 const WRITE_INTERVAL: Duration = Duration::from_millis(1_100);
 /// The headers with which S3 and Azure say that a deleted object still exists. R2 sends IDs of versions too, but
 /// keeps none.
-const KEEPING_HEADERS: [(&str, Option<&str>); 3] = [
-    ("x-amz-delete-marker", Some("true")),
-    ("x-ms-delete-type-permanent", Some("false")),
-    ("x-ms-version-id", None),
-];
+const KEEPING_HEADERS: [(&str, Option<&str>); 2] =
+    [("x-amz-delete-marker", Some("true")), ("x-ms-version-id", None)];
+/// Each deletion in Azure is a batch, whose response has this header in its body.
+const SOFT_DELETION: &str = "x-ms-delete-type-permanent: false";
 /// Parts of an error, and what the operator can do about it.
 const REMEDIES: [(&str, &str); 4] = [
     (
@@ -51,7 +50,7 @@ const REMEDIES: [(&str, &str); 4] = [
     ),
     (
         "169.254.169.254",
-        "the broker's environment has no credentials, such as AWS_ACCESS_KEY_ID; add them, for the systemd \
+        "the broker's environment has no credentials, such as AWS_ACCESS_KEY_ID for S3; add them, for the systemd \
          service in /etc/varve/environment, and restart the broker",
     ),
     ("Invalid URI", "an endpoint, such as AWS_ENDPOINT, needs the form https://HOST:PORT"),
@@ -74,7 +73,9 @@ pub fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
     let (scheme, rest) = url.split_once("://").ok_or_else(invalid)?;
     if scheme == "file" {
         // It is not created: a missing mount would look like an empty bucket.
-        let directory = LocalFileSystem::new_with_prefix(rest).map_err(explain)?;
+        let directory = LocalFileSystem::new_with_prefix(rest).map_err(|error| {
+            BucketError::Denied(format!("{}; create or mount the directory first", explain(error)))
+        })?;
         return Ok(Arc::new(Cloud {
             store: Box::new(directory.with_fsync(true)),
             root: Some(rest.into()),
@@ -132,7 +133,7 @@ impl HttpConnector for Http {
     }
 }
 
-/// Looks for [`KEEPING_HEADERS`], which `object_store` does not return.
+/// Looks for [`KEEPING_HEADERS`] and [`SOFT_DELETION`], which `object_store` does not return.
 #[derive(Debug)]
 struct VersionWatch {
     client: HttpClient,
@@ -148,7 +149,15 @@ impl HttpService for VersionWatch {
         'a: 'future,
     {
         Box::pin(async move {
-            let response = self.client.execute(request).await?;
+            let is_batch = request.uri().query().is_some_and(|query| query.contains("comp=batch"));
+            let mut response = self.client.execute(request).await?;
+            if is_batch {
+                let body = std::mem::replace(response.body_mut(), Bytes::new().into());
+                let body = body.bytes().await?;
+                let is_soft = String::from_utf8_lossy(&body).contains(SOFT_DELETION);
+                self.keeps_deleted.fetch_or(is_soft, Ordering::Relaxed);
+                *response.body_mut() = body.into();
+            }
             let keeps = KEEPING_HEADERS.iter().any(|(name, wanted)| {
                 let found = response.headers().get(*name);
                 found.is_some_and(|value| wanted.is_none_or(|wanted| value == wanted))
@@ -201,6 +210,10 @@ impl Bucket for Cloud {
             let payload = PutPayload::from_iter(parts);
             self.store.put_opts(&Path::from(path), payload, mode.into()).await.map(drop).map_err(
                 |error| match error {
+                    // S3 has written nothing, because another request for the name was running.
+                    error if error.to_string().contains("ConditionalRequestConflict") => {
+                        BucketError::Failed("another write of the object has interfered".to_owned())
+                    }
                     // Other requests get the same status, for example in a disabled container.
                     object_store::Error::AlreadyExists { .. } if creates => BucketError::Exists,
                     error if creates && status_of(&error) == Some(501) => BucketError::Denied(
@@ -358,6 +371,7 @@ fn explain(error: object_store::Error) -> BucketError {
             match status_of(&error) {
                 Some(429 | 503) => BucketError::Throttled(text),
                 Some(408 | 500 | 502 | 504) => BucketError::Failed(text),
+                Some(400) if text.contains("<Code>RequestTimeout<") => BucketError::Failed(text),
                 None if is_of_connection(&error) => BucketError::Failed(text),
                 _ => BucketError::Denied(text),
             }
@@ -365,9 +379,11 @@ fn explain(error: object_store::Error) -> BucketError {
     }
 }
 
-/// `object_store` has the status of a response only in the text of its error.
+/// `object_store` has the status only in the text of its error. The second form is that of a deletion in Azure.
 fn status_of(error: &object_store::Error) -> Option<u16> {
-    error.to_string().split_once("status code: ")?.1.get(..3)?.parse().ok()
+    let text = error.to_string();
+    let rest = ["status code: ", "(code: "].iter().find_map(|label| text.split_once(label))?.1;
+    rest.get(..3)?.parse().ok()
 }
 
 fn is_of_connection(error: &object_store::Error) -> bool {
@@ -408,8 +424,45 @@ mod tests {
         };
         assert!(matches!(error_of("503 Service Unavailable"), BucketError::Throttled(_)));
         assert!(matches!(error_of("500 Internal Server Error"), BucketError::Failed(_)));
+        let stalled = error_of("400 Bad Request: <Error><Code>RequestTimeout</Code></Error>");
+        assert!(matches!(stalled, BucketError::Failed(_)));
+        let source = "Bulk delete request failed for key a: busy (code: 503)".into();
+        let in_batch = explain(object_store::Error::Generic { store: "Azure", source });
+        assert!(matches!(in_batch, BucketError::Throttled(_)));
         let locked = error_of("400 Bad Request: a header is required with Object Lock parameters");
         assert!(matches!(locked, BucketError::Denied(text) if text.contains("AWS_CHECKSUM")));
+    }
+
+    /// Responds to each request with this body.
+    #[derive(Debug)]
+    struct FixedResponse(String);
+
+    impl HttpService for FixedResponse {
+        fn call<'a, 'future>(
+            &'a self,
+            _: HttpRequest,
+        ) -> Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'future>>
+        where
+            'a: 'future,
+        {
+            Box::pin(async { Ok(HttpResponse::new(self.0.clone().into())) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_soft_deletion_is_noticed_in_the_response_to_a_batch() {
+        for is_permanent in [true, false] {
+            let body = format!(
+                "--part\r\n\r\nHTTP/1.1 202 Accepted\r\nx-ms-delete-type-permanent: {is_permanent}\r\n"
+            );
+            let client = HttpClient::new(FixedResponse(body.clone()));
+            let watch = VersionWatch { client, keeps_deleted: Arc::default() };
+            let mut request = HttpRequest::new(Bytes::new().into());
+            *request.uri_mut() = "/container?restype=container&comp=batch".parse().unwrap();
+            let response = watch.call(request).await.unwrap();
+            assert_eq!(response.into_body().bytes().await.unwrap(), body);
+            assert_eq!(watch.keeps_deleted.load(Ordering::Relaxed), !is_permanent);
+        }
     }
 
     #[test]

@@ -3,17 +3,22 @@
 //! The objects keep their names, so a repetition copies only those that are missing. The backup itself comes last.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use varve_metadata::MetadataImage;
 use varve_metadata::record::{BucketRecord, MetadataRecord, RemoteLogRecord, RemoveTopicRecord};
+use varve_protocol::messages::commit_remote_logs::RemoteLog;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use crate::backups::UNEXPECTED_NAMES;
 use crate::bucket::PutMode;
 use crate::download::SEGMENTS_AT_ONCE_MAX;
-use crate::format::{Backup, Extent, SEGMENT, Sealed, directory_of, object_path, parse_object};
+use crate::format::{
+    Backup, Extent, MANIFEST, PAGE, SEGMENT, Sealed, directory_of, from_offset, object_path,
+    parse_object,
+};
 use crate::store::{RemoteError, RemotePartition, Store};
 use crate::transfers::TransferMemory;
 
@@ -33,23 +38,11 @@ impl BucketCopy<'_> {
     /// # Errors
     /// If another object is missing or corrupt, or a request fails, several times.
     pub async fn copy_objects(self, at: RemotePartition) -> Result<(), RemoteError> {
-        let Self { from, to, .. } = self;
+        let to = self.to;
         if !at.log.has_records() {
             return Ok(());
         }
-        let lost = at.log.lost();
-        let skip_lost = |result: Result<(), RemoteError>, extent: Extent| match result {
-            Err(error)
-                if error.is_damage() && extent.start < lost.end && lost.start < extent.end =>
-            {
-                Ok(())
-            }
-            result => result,
-        };
-        let objects = match from.retry(|| from.extents_of(&at)).await {
-            Err(error) if error.is_damage() && !lost.is_empty() => return Ok(()),
-            objects => objects?,
-        };
+        let objects = self.find_objects(&at).await?;
         let directory = directory_of(&at.name);
         let names = to.retry(|| to.list(&directory, objects.len() + UNEXPECTED_NAMES)).await?;
         let present = BTreeSet::from_iter(names.iter().filter_map(|name| parse_object(name)));
@@ -58,7 +51,8 @@ impl BucketCopy<'_> {
             let is_present = present.contains(&extent.id);
             copies.push(async move {
                 if !is_present {
-                    skip_lost(self.copy_object(at.name, kind, extent).await, extent)?;
+                    let copied = self.copy_object(at.name, kind, extent).await;
+                    skip_lost(copied, &at.log, &extent)?;
                 }
                 let bytes = if kind == SEGMENT { extent.size_bytes } else { 0 };
                 self.copied_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -66,6 +60,28 @@ impl BucketCopy<'_> {
             });
         }
         stream::iter(copies).buffer_unordered(SEGMENTS_AT_ONCE_MAX).try_collect().await
+    }
+
+    /// The objects of a pointer, without those that only a lost manifest or page leads to.
+    async fn find_objects(
+        self,
+        at: &RemotePartition,
+    ) -> Result<Vec<(&'static str, Extent)>, RemoteError> {
+        let from = self.from;
+        let RemoteLog { manifest: id, log_start: start, end, .. } = at.log;
+        let whole = Extent { id, start, end, ..Extent::default() };
+        let manifest = from.retry(|| from.manifest(at)).await;
+        let Some(manifest) = skip_lost(manifest, &at.log, &whole)? else { return Ok(Vec::new()) };
+        let mut objects = vec![(MANIFEST, whole)];
+        let mut lists = vec![Arc::clone(&manifest)];
+        for page in from_offset(&manifest.pages, start) {
+            objects.push((PAGE, *page));
+            let list = from.retry(|| from.page(&at.name, page)).await;
+            lists.extend(skip_lost(list, &at.log, page)?);
+        }
+        let segments = lists.iter().flat_map(|list| from_offset(&list.segments, start));
+        objects.extend(segments.map(|segment| (SEGMENT, *segment)));
+        Ok(objects)
     }
 
     async fn copy_object(
@@ -84,6 +100,19 @@ impl BucketCopy<'_> {
         // The writes share the limit of the downloads, so that connections stay limited.
         let _turn = from.lookups.acquire().await;
         to.retry(|| to.put(&path, vec![object.clone()], PutMode::Overwrite)).await
+    }
+}
+
+/// `None` for the damage of an object that is known to be lost.
+fn skip_lost<T>(
+    result: Result<T, RemoteError>,
+    log: &RemoteLog,
+    extent: &Extent,
+) -> Result<Option<T>, RemoteError> {
+    let is_lost = extent.start < log.lost_end && log.lost_start < extent.end;
+    match result {
+        Err(error) if error.is_damage() && is_lost && !log.lost().is_empty() => Ok(None),
+        result => result.map(Some),
     }
 }
 

@@ -44,6 +44,17 @@ impl Origin {
     }
 }
 
+/// The copies of these topics, and the copies of those.
+#[must_use]
+pub fn copies_of(origins: &[Origin], mut sources: BTreeSet<TopicId>) -> BTreeSet<TopicId> {
+    let mut copies = BTreeSet::new();
+    while !sources.is_empty() {
+        let next = origins.iter().filter(|origin| sources.contains(&origin.source));
+        sources = next.map(|origin| origin.copy).filter(|copy| copies.insert(*copy)).collect();
+    }
+    copies
+}
+
 impl Store {
     /// # Errors
     /// If a request fails several times.
@@ -59,12 +70,19 @@ impl Store {
         Ok(names.iter().filter_map(|name| Origin::parse(name)).collect())
     }
 
-    /// Deletes copies that neither the cluster nor a backup has.
+    /// Deletes the copies that are `gone` from the cluster and its backups. An origin stays while it leads to another copy.
     ///
     /// # Errors
     /// If a request fails several times. The call can be repeated.
-    pub async fn delete_copies(&self, origins: &[Origin]) -> Result<(), RemoteError> {
-        self.delete_topics(&BTreeSet::from_iter(origins.iter().map(|origin| origin.copy))).await?;
-        self.delete_as_owner(&Vec::from_iter(origins.iter().map(Origin::path))).await
+    pub async fn delete_copies(
+        &self,
+        origins: &[Origin],
+        gone: &BTreeSet<TopicId>,
+    ) -> Result<(), RemoteError> {
+        self.delete_topics(gone).await?;
+        let ended = origins.iter().filter(|origin| {
+            gone.contains(&origin.copy) && copies_of(origins, [origin.copy].into()).is_subset(gone)
+        });
+        self.delete_as_owner(&Vec::from_iter(ended.map(Origin::path))).await
     }
 }

@@ -36,12 +36,21 @@ pub(crate) struct Owner {
 /// What a restore has found out about the owner of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// The bucket is unused, or its owner runs a release without marks.
-    Missing,
     /// The mark has stood still, or the restoring cluster has written it.
-    Free,
+    Still(StillMark),
     /// The cluster with this ID runs.
     Renewed(String),
+}
+
+/// The content of a mark. `None` if the bucket is unused, or its owner runs a release without marks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StillMark(Option<Bytes>);
+
+impl StillMark {
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        self.0.is_some()
+    }
 }
 
 impl TierLimits {
@@ -70,20 +79,30 @@ impl Store {
     /// # Errors
     /// If a request fails several times.
     pub async fn watch_mark(&self, own_id: &str) -> Result<Mark, RemoteError> {
-        let Some(first) = self.read_mark().await? else { return Ok(Mark::Missing) };
+        let Some(first) = self.read_mark().await? else { return Ok(Mark::Still(StillMark(None))) };
+        let still = StillMark(Some(first.clone()));
         if writer_of(&first) == own_id || sabotage::is_on(Sabotage::TakeOverAtOnce) {
-            return Ok(Mark::Free);
+            return Ok(Mark::Still(still));
         }
         let began = clock::now();
         loop {
             tokio::time::sleep(self.limits.mark_interval / READS_PER_INTERVAL).await;
             let is_last = clock::since(began) >= self.limits.mark_stillness();
-            match self.read_mark().await? {
-                Some(mark) if mark != first => return Ok(Mark::Renewed(writer_of(&mark))),
-                _ if is_last => return Ok(Mark::Free),
-                _ => {}
+            match self.find_renewer(&still).await? {
+                Some(owner) => return Ok(Mark::Renewed(owner)),
+                None if is_last => return Ok(Mark::Still(still)),
+                None => {}
             }
         }
+    }
+
+    /// The cluster that has renewed the mark since it stood still.
+    ///
+    /// # Errors
+    /// If a request fails several times.
+    pub async fn find_renewer(&self, still: &StillMark) -> Result<Option<String>, RemoteError> {
+        let renewed = self.read_mark().await?.filter(|mark| Some(mark) != still.0.as_ref());
+        Ok(renewed.map(|mark| writer_of(&mark)))
     }
 
     /// The cluster that has renewed the mark last.

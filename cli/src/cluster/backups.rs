@@ -450,6 +450,7 @@ pub(super) async fn restore(
     if options.destination.is_none() {
         print_note("checking that no cluster uses the bucket, which takes about half a minute");
     }
+    print_note("the restore continues if you interrupt this");
     let progress = Progress::of_bytes("copying");
     let restored = admin.restore_with(&backup, &options, |copy| show(&progress, copy)).await;
     progress.finish();
@@ -472,6 +473,16 @@ pub(super) async fn restore(
     wait_for_leaders(&admin, &backup.topics).await?;
     if let Some(note) = fewer_replicas(&backup) {
         print_note(&note);
+    }
+    let damaged: Vec<_> =
+        topics.iter().filter(|topic| is_damaged(topic)).map(|topic| topic.name.as_str()).collect();
+    if !damaged.is_empty() {
+        print_text(&format!(
+            "restored backup {}, but objects of {} are missing or corrupt; run varve cluster backup repair",
+            backup.number,
+            damaged.join(", ")
+        ))?;
+        return Err(CliError::reported(DAMAGED));
     }
     print_text(&format!("restored backup {}; all partitions are available", backup.number))
 }

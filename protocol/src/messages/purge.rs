@@ -59,7 +59,9 @@ message! {
         copies: Vec<String> = Vec::new(), 0..;
         /// The number of such topics that the user may not describe.
         hidden_copy_count: u64 = 0, 0..;
-        /// The number of earlier topics with the name on which the user had no rights.
+        /// The number of such topics that are deleted, but may be in backups.
+        deleted_copy_count: u64 = 0, 0..;
+        /// The number of earlier topics with the name on which the user is not known to have had rights.
         spared_count: u64 = 0, 0..;
     }
 }

@@ -63,8 +63,9 @@ fn one_command_repairs_backups_and_objects() {
     let broker = BrokerProcess::temporary(&file);
     let settings = [("remote.storage.enable", "true"), ("local.retention.ms", "0")];
     broker.connect().create_topic(TOPIC, 1, &settings).unwrap();
-    for value in ["first", "second", "third"] {
-        broker.connect().produce(TOPIC, 0, batch_of(value)).unwrap();
+    // An upload does not merge with a much larger one before it.
+    for value in ["first".repeat(200), "second".repeat(40), "third".to_owned()] {
+        broker.connect().produce(TOPIC, 0, batch_of(&value)).unwrap();
         check(&broker, "cluster backup now", 0, "tiered");
     }
     wait_for("local retention", PATIENCE, || {

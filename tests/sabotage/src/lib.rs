@@ -156,6 +156,8 @@ pub enum Sabotage {
     CollectByFormerCluster,
     /// A restore takes a bucket over without watching the mark of its owner.
     TakeOverAtOnce,
+    /// `verify` reads the manifests and pages, but no segment.
+    VerifyWithoutSegments,
     /// A new replica of a tiered partition gets no state of the producers.
     StartWithoutProducers,
     /// Manifests have no state of the producers.
@@ -171,6 +173,8 @@ pub enum Sabotage {
     TryOneAddress,
     /// A topic that a request names by its ID is not authorized.
     TrustTopicIds,
+    /// An undo takes the present rights for those at the time of its operation.
+    UndoByPresentRights,
     /// The connections of a deleted user stay open.
     KeepDeletedUsers,
     /// The controller handles forwarded requests with the rights of a broker.

@@ -195,6 +195,8 @@ impl Bug {
             .in_scenario(Scenario::Access),
         code("trust forwarded requests", Sabotage::TrustForwarded, 10)
             .in_scenario(Scenario::Access),
+        code("undo by the present rights", Sabotage::UndoByPresentRights, 20)
+            .in_scenario(Scenario::Access),
         in_groups("move partitions before their revocation", Sabotage::ReleaseUnconfirmed, 50),
         in_groups("assign before storing", Sabotage::AssignBeforeStoring, 300),
         in_groups("forget the previous epoch", Sabotage::ForgetPreviousEpoch, 50),
@@ -229,6 +231,7 @@ impl Bug {
         ),
         in_tiering("collect garbage by the former cluster", Sabotage::CollectByFormerCluster, 200),
         in_tiering("take over a bucket at once", Sabotage::TakeOverAtOnce, 100),
+        in_tiering("verify no segments", Sabotage::VerifyWithoutSegments, 200),
         in_tiering("start replicas without producers", Sabotage::StartWithoutProducers, 100),
         in_tiering("upload no producers", Sabotage::UploadWithoutProducers, 100),
         in_tiering("trust downloaded blocks", Sabotage::TrustBlocks, 50),

@@ -25,7 +25,7 @@ pub(super) enum LoadError {
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error(
-        "{0}; check the endpoint or the mount of the bucket first; if another replica has the records, stop this broker so that the other one leads; otherwise restore an older backup, or run varve cluster backup repair"
+        "{0}; check the endpoint or the mount of the bucket first; if another replica has the records, stop this broker so that the other one leads; otherwise restore an older backup into a new cluster, or run varve cluster backup repair"
     )]
     Damaged(RemoteError),
     #[error(

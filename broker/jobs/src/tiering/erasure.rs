@@ -45,6 +45,8 @@ pub(crate) struct EraseObjects {
     bucket: Arc<OpenBucket>,
     /// The partition whose leader the last step has waited for.
     awaited: Option<TopicIdPartition>,
+    /// The copies that no restore can commit any more. Each proof of that costs a backup.
+    ended_copies: BTreeSet<TopicId>,
 }
 
 /// What the controller finds for one erasure.
@@ -111,7 +113,7 @@ impl Job for EraseObjects {
     const STEP_TIME_MAX: Duration = Duration::from_mins(30);
 
     fn start(bucket: Arc<OpenBucket>, _: Controller) -> Self {
-        Self { bucket, awaited: None }
+        Self { bucket, awaited: None, ended_copies: BTreeSet::new() }
     }
 
     async fn step(&mut self) -> Result<Progress, Failure> {
@@ -139,7 +141,8 @@ impl Job for EraseObjects {
             }
         }
         if !ready.is_empty() {
-            erase(tiering, tier, &image, ready).await.map_err(Failure::of_cluster)?;
+            let erased = erase(tiering, tier, &image, ready, &mut self.ended_copies).await;
+            erased.map_err(Failure::of_cluster)?;
         }
         let before = std::mem::replace(&mut self.awaited, awaited);
         match (failure, awaited) {
@@ -233,6 +236,7 @@ async fn erase(
     tier: &Tier,
     image: &MetadataImage,
     ready: Vec<(&Erasure, Vec<RemotePrefix>)>,
+    ended_copies: &mut BTreeSet<TopicId>,
 ) -> Result<(), BackupError> {
     let mut erasures = Vec::new();
     let mut objects = ErasedObjects::default();
@@ -250,7 +254,7 @@ async fn erase(
     if check_newest_backup(tiering, tier).await? < image.bucket().sequence {
         back_up(tiering, image.bucket().sequence).await?;
     }
-    if !erase_failed_copies(tiering, tier, &erasures).await? {
+    if !erase_failed_copies(tiering, tier, &erasures, ended_copies).await? {
         return Ok(());
     }
     let former = tier.store.find_former_topics(&names, image).await?;
@@ -269,10 +273,11 @@ async fn erase_failed_copies(
     tiering: &Tiering,
     tier: &Tier,
     erasures: &[Erasure],
+    ended_copies: &mut BTreeSet<TopicId>,
 ) -> Result<bool, BackupError> {
-    let mut origins = tier.store.origins().await?;
+    let origins = tier.store.origins().await?;
     let running = tiering.state.topic_restores.running();
-    if let Some(origin) = origins.extract_if(.., |origin| Some(origin.copy) == running).next()
+    if let Some(origin) = origins.iter().find(|origin| Some(origin.copy) == running)
         && erasures.iter().any(|erasure| {
             erasure.topic_id == origin.source
                 || (erasure.is_by_name && origin.has_source_name(&erasure.name))
@@ -280,19 +285,21 @@ async fn erase_failed_copies(
     {
         return Ok(false);
     }
-    let is_unknown =
-        |origin: &Origin| tiering.metadata.committed().stored_topic(origin.copy).is_none();
-    origins.retain(is_unknown);
-    if !origins.is_empty() {
-        let backed_up = tier.store.backed_up_topics().await?;
-        origins.retain(|origin| !backed_up.contains(&origin.copy));
+    let is_unknown = |copy: &TopicId| {
+        Some(*copy) != running && tiering.metadata.committed().stored_topic(*copy).is_none()
+    };
+    let mut gone: BTreeSet<_> =
+        origins.iter().map(|origin| origin.copy).filter(is_unknown).collect();
+    if !gone.is_empty() {
+        gone = &gone - &tier.store.backed_up_topics().await?;
     }
-    if !origins.is_empty() {
+    if !gone.is_subset(ended_copies) {
         // Only a commit proves that no other controller has begun these restores, and that none is committed late.
         back_up_now(tiering).await?;
-        origins.retain(is_unknown);
-        tier.store.delete_copies(&origins).await?;
+        gone.retain(is_unknown);
+        ended_copies.clone_from(&gone);
     }
+    tier.store.delete_copies(&origins, &gone).await?;
     Ok(true)
 }
 

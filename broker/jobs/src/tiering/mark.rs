@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::timeout;
+use varve_tier::Store;
+use varve_tier::backups::OwnerError;
+
 use super::scope::OpenBucket;
 use crate::failures::Failure;
 use crate::runner::{Controller, Job, Progress};
@@ -30,7 +34,16 @@ impl Job for RenewMark {
         if !self.bucket.is_usable(&image) {
             return Ok(Progress::Paused);
         }
-        self.bucket.tier.store.renew_mark(image.cluster_id()).await.map_err(Failure::of_cluster)?;
+        let store = &self.bucket.tier.store;
+        // Slow reads must not delay the renewal.
+        let patience = self.bucket.tiering.remote.limits.mark_interval / 5;
+        if timeout(patience, is_taken_over(store, image.cluster_id())).await == Ok(true) {
+            // The refusal of that backup ends the uploads, and makes the cluster unhealthy.
+            let wanted = image.bucket().sequence + 1;
+            self.bucket.tiering.schedule().change(|schedule| schedule.want_backup(wanted));
+            return Ok(Progress::Paused);
+        }
+        store.renew_mark(image.cluster_id()).await.map_err(Failure::of_cluster)?;
         self.has_renewed = true;
         Ok(Progress::Idle)
     }
@@ -39,4 +52,10 @@ impl Job for RenewMark {
         let interval = self.bucket.tiering.remote.limits.mark_interval;
         tokio::time::sleep(if self.has_renewed { interval } else { Self::INTERVAL }).await;
     }
+}
+
+/// Only a backup proves it, but a mark is cheaper to read.
+async fn is_taken_over(store: &Store, own_id: &str) -> bool {
+    store.mark_writer().await.is_ok_and(|writer| writer.is_some_and(|writer| writer != own_id))
+        && matches!(store.newest_own_backup(own_id).await, Err(OwnerError::OtherCluster(_)))
 }

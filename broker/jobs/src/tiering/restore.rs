@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::try_join;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use varve_budget::Owner;
 use varve_cluster::metadata_log::MetadataHandle;
@@ -31,7 +32,7 @@ use varve_tier::{NewSegment, RemotePartition, Store, TierLimits};
 use super::error::BackupError;
 use super::expiring::{find_expiring, restorable_partitions, retained_partitions};
 use super::scope::Tiering;
-use super::takeover::{check_abandoned, copy_backup};
+use super::takeover::{await_silence, check_silence, copy_backup, note_missing};
 use crate::remote::Tier;
 
 /// The partitions of the offsets topic that are in memory at once.
@@ -92,10 +93,12 @@ async fn run(
     check_restore(&image, &source)?;
     let own = order.destination.as_ref().unwrap_or(&tier);
     let store = &own.store.patient();
+    let mut still = None;
     if order.destination.is_some() {
         source = copy_backup(&tiering, &from, store, &chosen, order.ignores_damage).await?;
     } else {
-        check_abandoned(&tiering, store).await?;
+        let checks = try_join(await_silence(&tiering, store), note_missing(store, &mut source));
+        still = Some(checks.await?.0);
         store.probe().await?;
     }
 
@@ -104,6 +107,9 @@ async fn run(
     pause_retention(&metadata, store, &mut source, now).await?;
 
     check_restore(&metadata.committed(), &source)?;
+    if let Some(still) = &still {
+        check_silence(&tiering, store, still).await?;
+    }
     let backup = store.take_over(order.number, image.cluster_id()).await?;
     assert_eq!(backup.cluster_id, image.cluster_id(), "the takeover precedes the metadata");
     store.renew_mark(image.cluster_id()).await?;

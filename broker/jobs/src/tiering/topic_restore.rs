@@ -17,6 +17,7 @@ use varve_controller::{
 };
 use varve_metadata::topic_config::{RETENTION_PAUSED, topic_config};
 use varve_metadata::{MetadataImage, TopicImage};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{TopicId, TopicIdPartition};
 use varve_runtime::random;
 use varve_tier::BucketCopy;
@@ -139,6 +140,7 @@ async fn run(
 
     let retained = retained_partitions(source, &metadata.layers(&metadata.committed()));
     if !find_expiring(from, retained, metadata.now().wall).await?.is_empty() {
+        check_pause_is_known(tiering, &metadata.committed())?;
         source.configs.insert(RETENTION_PAUSED.to_owned(), "true".to_owned());
     }
     let partitions = restorable_partitions(source);
@@ -164,6 +166,19 @@ async fn run(
         "restored a topic from a backup"
     );
     Ok(())
+}
+
+/// A leader of an earlier release would delete the restored records.
+fn check_pause_is_known(tiering: &Tiering, image: &MetadataImage) -> Result<(), BackupError> {
+    let mut brokers = image.brokers();
+    match brokers.find(|broker| broker.newest_version < ClusterVersion::SAFE_RESTORES) {
+        Some(broker) if tiering.cleanup.is_allowed(image) => Err(BackupError::Refused(format!(
+            "retention would delete the restored records, and broker {} cannot pause it for one topic; upgrade \
+             that broker, or first set log.cleanup.paused=true for the cluster",
+            broker.id
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// The purge waits for the end of the restore, which could not succeed anyway.

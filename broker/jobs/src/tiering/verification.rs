@@ -7,6 +7,7 @@ use varve_protocol::vocabulary::{
     LeaderEpoch, MonotonicMs, Offset, PartitionIndex, TopicIdPartition,
 };
 use varve_runtime::clock;
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_tier::{RemoteError, RemotePartition};
 
 use super::error::BackupError;
@@ -52,6 +53,9 @@ async fn verify_log(
         let from = result.next_offset;
         let segments = match store.next_segments(&at, from).await {
             Err(error) if error.is_damage() => vec![store.verify_segment(&at, from).await?],
+            Ok(_) if sabotage::is_on(Sabotage::VerifyWithoutSegments) => {
+                return Ok(VerifiedLog { next_offset: at.log.end, ..result });
+            }
             extents => {
                 let extents = extents?;
                 let bytes: u64 = extents.iter().map(|extent| extent.size_bytes).sum();

@@ -4,6 +4,8 @@
 //! - `former-N` has lost its password or its ACL, and each broker that ran at that time has applied this.
 //! - `allowed` has its right in every state, through changing ACLs, and renews its sessions.
 
+pub(super) mod returning;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,7 +121,8 @@ pub(super) async fn run(run: Run, mut random: Random) -> CheckResult {
         revoke(&run, &admin, former, random.one_in(2)).await?;
         findings.lock().revoked_count += 1;
     }
-    sleep(4 * SECOND).await;
+    let (returned, ()) = tokio::join!(returning::run(&run, &admin, random), sleep(4 * SECOND));
+    returned?;
     run.wait_for_end_of_faults().await;
     Ok(())
 }

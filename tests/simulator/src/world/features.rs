@@ -135,8 +135,8 @@ impl World {
 
     /// The partitions of features that must survive damage like all others, even while they are deleted.
     pub(super) fn feature_partitions(&self) -> Vec<TopicIdPartition> {
-        let names =
-            [&tiering::TOPICS[..], &groups::TOPICS, &[access::TOPIC, recreation::TOPIC]].concat();
+        let single = [access::TOPIC, access::returning::TOPIC, recreation::TOPIC];
+        let names = [&tiering::TOPICS[..], &groups::TOPICS, &single].concat();
         let is_wanted = |name: &str| {
             names.contains(&name)
                 || name.starts_with(undo::PREFIX)

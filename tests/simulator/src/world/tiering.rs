@@ -7,6 +7,7 @@ mod records;
 mod restore;
 mod table;
 mod topics;
+mod verified;
 
 use tokio::time::{sleep, timeout};
 use varve_client::{Admin, ConfigChange, ConfigResource, NewTopic, TopicPartition};

@@ -1,5 +1,6 @@
 //! ManageBackups (varve's own API): lists, writes, verifies, repairs and restores backups.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -204,12 +205,18 @@ fn open_destination(
         return Ok(None);
     }
     let url = normal_url(&request.destination)?;
-    if format!("{url}/").starts_with(&format!("{}/", source.trim_end_matches('/'))) {
-        let message =
-            "the destination is inside the bucket of the backup; name another prefix with --to";
+    let [to, from] = [&url, source].map(location_of);
+    if to.starts_with(&from) || from.starts_with(&to) {
+        let message = "the destination is inside the bucket of the backup, or contains it; name another prefix with --to";
         return Err(BackupError::Refused(message.to_owned()));
     }
     open_bucket(broker, &url).map(Some)
+}
+
+/// Links can give a directory several URLs.
+fn location_of(url: &str) -> PathBuf {
+    let directory = url.strip_prefix("file://").and_then(|path| std::fs::canonicalize(path).ok());
+    directory.unwrap_or_else(|| url.into())
 }
 
 async fn plan_restore(

@@ -14,6 +14,7 @@ use varve_protocol::messages::purge::{PurgeRemains, PurgeScope};
 use varve_protocol::messages::{PurgeRequest, PurgeResponse};
 use varve_protocol::vocabulary::TopicId;
 use varve_security::{Denial, Gate};
+use varve_tier::origins::copies_of;
 
 use super::undo_operation::{check_operation_rights, find_operation};
 use crate::broker::Broker;
@@ -66,6 +67,12 @@ async fn purge(
     let spared = spared_deletions(&context.gate, &image, &scope);
     let mut remains = PurgeRemains { spared_count: spared.len() as u64, ..Default::default() };
     let sources = purged_topics(&image, &scope);
+    let unsearched = match &scope {
+        PurgeScope::Topic { name } if !context.gate.allows(Alter, Resource::CLUSTER) => {
+            Some(name.clone())
+        }
+        _ => None,
+    };
     let change = Purge { scope, checked_end, has_former_topics, spared, validate_only };
     let purged = context.metadata(broker).submit(change).await;
     let Purged { dropped, mut pending } =
@@ -73,7 +80,12 @@ async fn purge(
     let is_preview = validate_only && applied_index == 0;
     let applied_index = broker.metadata.applied_index();
     if pending.is_complete() && !is_preview {
-        match find_remains(&broker.jobs.tiering, &context.gate.caller.owner()).await {
+        let tiering = &broker.jobs.tiering;
+        let owner = context.gate.caller.owner();
+        if let Some(name) = unsearched.filter(|_| remains.spared_count == 0) {
+            remains.spared_count = may_have_former_topics(tiering, &owner, &name).await.into();
+        }
+        match find_remains(tiering, &owner).await {
             Some(found) => add_remains(&mut remains, broker, &context.gate, &sources, &found),
             None => pending.waits_for_bucket = true,
         }
@@ -127,7 +139,9 @@ fn add_remains(
             .iter()
             .any(|(name, ids)| ids.contains(&origin.source) || origin.has_source_name(name))
     });
-    let restored: BTreeSet<_> = restored.map(|origin| origin.copy).collect();
+    let restored = copies_of(&found.origins, restored.map(|origin| origin.source).collect());
+    let deleted = restored.iter().filter(|id| image.stored_topic(**id).is_none());
+    remains.deleted_copy_count = deleted.count() as u64;
     let prefixes: BTreeSet<_> = sources.keys().map(|name| diverged_prefix(name)).collect();
     let copies = image.stored_topics().filter(|topic| {
         let prefix = topic.name.trim_end_matches(|character: char| character.is_ascii_digit());

@@ -17,6 +17,7 @@ use varve_protocol::history::{
 };
 use varve_protocol::messages::{UndoOperationRequest, UndoOperationResponse};
 use varve_protocol::vocabulary::TopicId;
+use varve_sabotage::{self as sabotage, Sabotage};
 use varve_security::{Denial, Gate};
 
 use super::describe_events::is_shown;
@@ -104,7 +105,10 @@ fn new_readers(
         if name == former_name && !image.history().has_new_readers(operation.id, name) {
             continue;
         }
-        let former = image.rights_at(operation.id, former_name);
+        let former = match sabotage::is_on(Sabotage::UndoByPresentRights) {
+            true => image.security().clone(),
+            false => image.rights_at(operation.id, former_name),
+        };
         let found = image.security().new_readers(name, &former, former_name);
         match gate.allows(Describe, Resource::CLUSTER) {
             true => readers.extend(found),

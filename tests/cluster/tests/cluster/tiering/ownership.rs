@@ -1,6 +1,7 @@
 //! A restore beside a running cluster.
 
 use varve_client::{BackupSource, RestoreOptions};
+use varve_tier::directory_of;
 
 use super::*;
 
@@ -37,6 +38,28 @@ fn the_bucket_of_a_running_cluster_is_not_taken_over() {
         assert!(error.contains("still uses the bucket"), "{error}");
         assert_eq!(old.objects(""), objects);
         assert_eq!(old.back_up().await, number + 1);
+    });
+}
+
+#[test]
+fn an_owner_that_returns_before_the_takeover_keeps_its_bucket() {
+    check(&[], async |old| {
+        old.send(0..20).await;
+        old.commit(at(), 7).await;
+        old.back_up().await;
+        let new = old.successor(1).await;
+        let bucket = new.cluster.bucket();
+        bucket.set_faults(BucketFaults { latency: SECOND / 10, ..BucketFaults::default() });
+        let returning = async {
+            // The first write comes after the wait for the mark.
+            let writes = bucket.request_count(BucketOperation::Put);
+            while bucket.request_count(BucketOperation::Put) == writes {
+                sleep(SECOND / 100).await;
+            }
+            bucket.tamper("owner", Some("returned 1".into()));
+        };
+        let (restored, ()) = tokio::join!(new.restore(None, false), returning);
+        assert!(restored.unwrap_err().contains("returned"));
     });
 }
 
@@ -82,6 +105,8 @@ fn a_restore_with_a_destination_needs_nothing_of_its_source_afterwards() {
         let new = old.staging().await;
         let error = new.restore_to(&format!("{URL}/inner")).await.unwrap_err();
         assert!(error.contains("inside the bucket"), "{error}");
+        let error = new.restore_to("s3://bucket").await.unwrap_err();
+        assert!(error.contains("or contains it"), "{error}");
         new.restore_to(DESTINATION).await.unwrap();
         let source = old.cluster.bucket();
         source.objects().keys().for_each(|path| source.tamper(path, None));
@@ -128,5 +153,39 @@ fn a_copy_outlasts_a_throttling_store() {
         let (restored, ()) = tokio::join!(new.restore_to(DESTINATION), throttling);
         restored.unwrap();
         assert_eq!(new.read().await, numbers(0..60));
+    });
+}
+
+#[test]
+fn a_takeover_reports_a_missing_object() {
+    check(&[], async |old| {
+        old.send(0..20).await;
+        old.back_up().await;
+        let new = old.successor(1).await;
+        let image = old.cluster.newest_image().unwrap();
+        let name = image.topic(TOPIC).unwrap().topic_id_partitions().next().unwrap();
+        let mut segments = new.cluster.bucket().objects().into_keys().collect::<Vec<_>>();
+        segments
+            .retain(|path| path.starts_with(&directory_of(&name)) && path.ends_with(".segment"));
+        segments.iter().for_each(|path| new.cluster.bucket().tamper(path, None));
+        let source = BackupSource { url: Some(URL.to_owned()), number: None };
+        let plan = new.admin.plan_restore(&source).await.unwrap();
+        let topics = new.admin.restore_with(&plan, &RestoreOptions::default(), drop).await.unwrap();
+        let topic = topics.iter().find(|topic| topic.name == TOPIC).unwrap();
+        assert_eq!(topic.partitions[0].lost(), Offset(0)..Offset(20));
+    });
+}
+
+#[test]
+fn a_former_owner_notices_the_takeover_before_its_next_backup() {
+    check(&[], async |old| {
+        old.slow_down().await;
+        old.back_up().await;
+        let bucket = Arc::new(old.cluster.bucket().share());
+        let store = Store::new(bucket, TierLimits::default(), Arc::default());
+        store.take_over(0, "successor").await.unwrap();
+        store.renew_mark("successor").await.unwrap();
+        sleep(12 * SECOND).await;
+        assert!(old.cluster.newest_image().unwrap().bucket().problem.contains("successor"));
     });
 }

@@ -11,8 +11,12 @@ impl Scene {
     }
 
     async fn purge_topic(&self) -> PurgeState {
-        self.admin.delete_topic(TOPIC).await.unwrap();
-        let mut state = self.admin.purge(&PurgeTarget::Topic(TOPIC.to_owned())).await.unwrap();
+        self.purge_named(TOPIC).await
+    }
+
+    async fn purge_named(&self, topic: &str) -> PurgeState {
+        self.admin.delete_topic(topic).await.unwrap();
+        let mut state = self.admin.purge(&PurgeTarget::Topic(topic.to_owned())).await.unwrap();
         while !state.is_complete() {
             sleep(SECOND / 10).await;
             state = self.admin.refresh_purge(&state).await.unwrap();
@@ -117,5 +121,20 @@ fn a_slow_partition_gets_few_segments_with_all_its_outcomes() {
             Scene::start(TestCluster::builder().seed(2).bucket(it.cluster.bucket().copy())).await;
         new.restore(None, false).await.unwrap();
         assert_eq!(new.read().await, Vec::from_iter((0..40).step_by(2)));
+    });
+}
+
+#[test]
+fn a_purge_finds_the_copy_of_a_copy_that_is_gone() {
+    check(&[], async |it| {
+        it.send(0..20).await;
+        it.back_up().await;
+        it.restore_as("first").await.unwrap();
+        it.back_up().await;
+        let source = BackupSource::default();
+        let plan = it.admin.plan_topic_restore(&source, "first", "second").await.unwrap();
+        it.admin.restore_topic(&plan, "first", "second").await.unwrap();
+        assert_eq!(it.purge_named("first").await.remains.copies, ["second"]);
+        assert_eq!(it.purge_topic().await.remains.copies, ["second"]);
     });
 }

@@ -7,6 +7,7 @@
 //! - The new cluster deletes no object of its own, while the former one may still run.
 //! - It takes the bucket over only after the mark of the former one has stood still. With a bucket of its own, it
 //!   needs no right to write to that one.
+//! - A restore that `verify` has approved succeeds, although an object is damaged.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,6 +21,7 @@ use varve_client::{
     Admin, BackupSource, Client, CommitPolicy, CommittedOffset, ConfigResource, ErrorCode,
     IsolationLevel, OffsetReset, ProducerRecord, RestoreOptions, TopicPartition,
 };
+use varve_protocol::release::ClusterVersion;
 use varve_test::SimBucket;
 use varve_test::invariants::{CheckResult, Violation};
 use varve_test::simulation::Random;
@@ -29,6 +31,7 @@ use super::pipeline::Pipeline;
 use super::records::{Ledger, give_up_corrupt_records};
 use super::table::{Rows, Table};
 use super::topics::{BOUNDED, KEPT, LIMITS, TABLE};
+use super::verified::ApprovedDamage;
 use crate::world::link::{Link, NewCluster, Run, SECOND};
 
 const GROUP: &str = "readers";
@@ -110,7 +113,10 @@ pub(super) async fn run(
         }
     })
     .await?;
-    let is_copied = random.one_in(2);
+    // docs/tasks/restore.md: "If it runs cluster version 10 or lower, wait until its last backup"
+    let version = old.cluster.newest_image().map(|image| image.cluster_version());
+    let is_copied =
+        random.one_in(2) || (!is_destroyed && version < Some(ClusterVersion::SAFE_RESTORES));
     let destination = is_copied.then(|| "s3://destination".to_owned());
     let options = RestoreOptions { destination, ..RestoreOptions::default() };
     let new = old.start_cluster(match is_copied {
@@ -120,11 +126,17 @@ pub(super) async fn run(
         false => NewCluster { bucket: bucket.clone(), source: None },
     });
     let new = new.await;
+    let damage = match is_destroyed {
+        true => within("a verification ends", ApprovedDamage::cause(&new, &bucket, random)).await?,
+        false => None,
+    };
+    let blame =
+        |violation| damage.as_ref().map(|damage| damage.blame(&violation)).unwrap_or(violation);
     bucket.watch_renewals();
     let restoring = within("a restore ends", restore(&new, &options, !is_destroyed, random));
     let backup = tokio::select! {
         biased;
-        restored = restoring => restored?,
+        restored = restoring => restored.map_err(blame)?,
         never = abandon(&bucket) => match never {},
     };
     let silence = bucket.longest_silence();
@@ -170,7 +182,8 @@ pub(super) async fn run(
             "a restored partition is readable",
             read_to_new_record(&client, topic, partition),
         )
-        .await?;
+        .await
+        .map_err(blame)?;
         let is_after = rows.range(log.end.0..).all(|(_, (key, _))| key == "new");
         old.check(is_after, PROMISE, || format!("{name} has later records"));
         match topic {
@@ -197,6 +210,10 @@ pub(super) async fn run(
     }
     history.table.check_copies(old);
     history.pipeline.check_restored_cluster(old, &client, &backup).await?;
+    // Older backups may need the object.
+    if let Some(damage) = &damage {
+        damage.repair(&bucket);
+    }
     new.configure(ConfigResource::Cluster, &[("remote.backup.interval.ms", "500")]).await;
     let mut inspector = Inspector::default();
     for _ in 0..6 {
