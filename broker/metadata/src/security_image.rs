@@ -317,7 +317,7 @@ mod tests {
         assert_eq!(Vec::from_iter(now.new_readers("shared", &former, "shared")), ["User:bob"]);
         Arc::make_mut(&mut now.roles).insert("eve".to_owned(), ["r".to_owned()].into());
         assert!(now.new_readers("shared", &former, "shared").contains("User:eve"));
-        assert_eq!(former.revoked_in(&now), ["allow User:ann Read on Topic:shared"]);
+        assert_eq!(former.revoked_in(&now), ["Allow User:ann Read on Topic:shared"]);
     }
 
     #[test]

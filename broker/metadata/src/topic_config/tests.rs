@@ -42,7 +42,7 @@ fn tables_are_sorted_and_their_defaults_are_valid() {
             }
         }
     }
-    assert_eq!(TOPIC_CONFIGS.len(), 45, "Kafka's 37 and varve's eight");
+    assert_eq!(TOPIC_CONFIGS.len(), 46, "Kafka's 37 and varve's nine");
 }
 
 /// If a broker or the cluster sets a default for topics, it applies to all topics without their own

@@ -67,8 +67,8 @@ fn configurations_are_described() {
         assert_eq!((entry.config_source, entry.config_type), (5, 5));
         assert_eq!(entry.synonyms[0].name, "log.retention.ms");
         assert!(entry.documentation.as_ref().is_some_and(|text| !text.is_empty()));
-        assert_eq!(describe(&handle, 2, "odd-a", None).configs.len(), 45);
-        assert_eq!(describe(&handle, 2, "odd-a", Some(&[])).configs.len(), 45);
+        assert_eq!(describe(&handle, 2, "odd-a", None).configs.len(), 46);
+        assert_eq!(describe(&handle, 2, "odd-a", Some(&[])).configs.len(), 46);
         let broker = describe(&handle, 4, "1", None);
         assert!(
             broker.configs.iter().any(|config| config.name == "num.partitions" && config.read_only)
@@ -138,7 +138,7 @@ fn a_resource_is_described_once() {
         };
         let results = describe_all(&handle, request, |_| true);
         let reported = results.iter().map(|reported| (reported.error_code, reported.configs.len()));
-        assert_eq!(reported.collect::<Vec<_>>(), [(0, 45), (42, 0)]);
+        assert_eq!(reported.collect::<Vec<_>>(), [(0, 46), (42, 0)]);
     });
 }
 

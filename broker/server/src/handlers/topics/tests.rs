@@ -49,7 +49,7 @@ fn topics_are_created() {
         let configs = result.configs.as_ref().unwrap();
         let policy = configs.iter().find(|config| config.name == "cleanup.policy").unwrap();
         assert_eq!((policy.value.as_deref(), policy.config_source), (Some("compact"), 1));
-        assert_eq!(configs.iter().filter(|config| config.config_source == 5).count(), 44);
+        assert_eq!(configs.iter().filter(|config| config.config_source == 5).count(), 45);
     });
 }
 
